@@ -16,7 +16,7 @@ use tidelog_tools::measure::report::Report;
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::limits::DECOMPRESSED_BYTES_MAX;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, verify};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, verify};
 use tokio::runtime::Runtime;
 
 use crate::clock::time_of;
@@ -53,7 +53,7 @@ fn events(codec: Codec, count: u32) -> Result<Batch> {
         );
         let pushed = builder.push(TimestampMs(time), Some(key.as_bytes()), Some(value.as_bytes()), &[]);
 
-        if pushed.context("make a record")? != Pushed::Taken {
+        if pushed.context("make a record")? != PushOutcome::Taken {
             break;
         }
     }

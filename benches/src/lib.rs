@@ -3,8 +3,6 @@
 //! `cargo bench -p tidelog-benches` runs these programs, thin wrappers of [`run`] except `micro`:
 //! - [`engine`]: a durable append to the embedded engine. The baseline writes and syncs the same
 //!   bytes.
-//! - [`kafka`]: Kafka clients of one node, beside native clients, the disk and the network: batches,
-//!   reads, single records, and many connections.
 //! - [`codecs`]: the verification of records before an append, for each codec.
 //! - [`embedded`]: durable appends of 100 bytes to a `Log`, by 1 and by 16 threads, beside other
 //!   embedded stores.
@@ -14,18 +12,16 @@
 //!
 //! 1. All operations take turns, the baselines too: see `rounds` and `slices`.
 //! 2. The time of an operation is divided by that of its baseline in the same rounds.
-//! 3. Each run stops the processes that it started and removes the files that it wrote, also after
-//!    an error: see `kafka::node`.
+//! 3. Each run removes the files that it wrote, also after an error.
 //!
 //! The data is in cargo's target directory, and so on a disk and not in memory.
 //!
-//! Not here: acknowledged appends to a cluster, see `tidelog bench append`.
+//! Not here: acknowledged appends to a cluster, see `tidelog bench append` and `tidelog bench kafka`.
 
 mod clock;
 mod codecs;
 mod embedded;
 mod engine;
-mod kafka;
 mod open;
 mod options;
 #[cfg(feature = "peers")]
@@ -77,7 +73,6 @@ fn try_run(bench: Bench, folder: &Path) -> Result<Option<String>> {
     tidelog_tools::files::create_folder(folder)?;
     let report = match bench {
         Bench::Engine => engine::run(&options, folder)?,
-        Bench::Kafka => kafka::run(&options, folder)?,
         Bench::Codecs => codecs::run(&options)?,
         Bench::Embedded => embedded::run(&options, folder)?,
         // criterion drives it: see `benches/micro.rs`.

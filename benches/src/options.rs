@@ -3,7 +3,6 @@
 //! cargo passes the same arguments to every benchmark. If they name benchmarks, the others do
 //! nothing.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
@@ -15,8 +14,6 @@ use crate::rounds::Plan;
 pub enum Bench {
     /// The embedded engine beside the disk baseline.
     Engine,
-    /// Kafka clients of one node, beside native clients and the hardware baselines.
-    Kafka,
     /// The verification of records for each codec, beside that of the checksum.
     Codecs,
     /// Durable appends to an embedded log, beside the disk baseline and other stores.
@@ -25,19 +22,6 @@ pub enum Bench {
     Micro,
     /// Opens large logs and many logs. Runs only if it is named: it writes 10 GiB.
     Open,
-}
-
-/// The parts of [`Bench::Kafka`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum KafkaPart {
-    /// Four producers with large batches.
-    Produce,
-    /// One consumer.
-    Consume,
-    /// Single records.
-    Single,
-    /// A busy client beside 1,000 others.
-    Crowd,
 }
 
 /// Rounds of a `--quick` run.
@@ -62,12 +46,6 @@ pub struct Options {
     /// Prints one line of JSON instead of tables.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Folder with a release build of tidelogd. Default: builds it.
-    #[arg(long)]
-    pub(crate) programs: Option<PathBuf>,
-    /// Measures only this part of `kafka`.
-    #[arg(long)]
-    pub(crate) part: Option<KafkaPart>,
     /// cargo adds it to every benchmark.
     #[arg(long, hide = true)]
     bench: bool,
@@ -98,10 +76,10 @@ mod tests {
     #[test]
     fn a_name_selects_and_none_selects_all() {
         let all = parse("--bench").unwrap();
-        assert!(all.selects(Bench::Engine) && all.selects(Bench::Kafka) && !all.selects(Bench::Open));
+        assert!(all.selects(Bench::Engine) && all.selects(Bench::Codecs) && !all.selects(Bench::Open));
         assert!(parse("open --gib 2").unwrap().selects(Bench::Open));
         let engine = parse("engine --quick --json --bench").unwrap();
-        assert!(engine.selects(Bench::Engine) && !engine.selects(Bench::Kafka) && engine.json);
+        assert!(engine.selects(Bench::Engine) && !engine.selects(Bench::Codecs) && engine.json);
         let samples = |options: Options| options.plan(20_000).samples;
         assert_eq!([all, engine].map(samples), [20_000, SAMPLES_QUICK]);
         assert_eq!(samples(parse("--samples 7 --quick").unwrap()), 7);
@@ -109,9 +87,7 @@ mod tests {
 
     #[test]
     fn what_is_not_understood_is_named() {
-        for line in
-            ["motor", "--gib 65", "--samples", "--samples 0", "--samples many", "--programs", "--part x"]
-        {
+        for line in ["motor", "--gib 65", "--samples", "--samples 0", "--samples many"] {
             let error = parse(line).unwrap_err().to_string();
             assert!(error.contains(line.split(' ').next().unwrap()), "{error}");
         }

@@ -16,14 +16,14 @@ use libfuzzer_sys::fuzz_target;
 use tidelog_engine::log::recovery::Mode;
 use tidelog_engine::offline::repair::{Action, RepairError, Step as RepairStep, plan, repair};
 use tidelog_engine::offline::{
-    Context, Detail, Dumped, DurableMark, Label, OfflineError, SegmentMap, Target, compare, dump, find, map,
-    outline, verify, verify_log,
+    Context, Detail, DumpItem, DurableMark, Label, OfflineError, SegmentMap, Target, compare, dump, find,
+    map, outline, verify, verify_log,
 };
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
 use tidelog_fuzz::check::Trust;
 use tidelog_fuzz::damage::Damage;
-use tidelog_fuzz::work::{Ending, Model, Step, make};
+use tidelog_fuzz::work::{Model, ShutdownKind, Step, make};
 use tidelog_fuzz::{CLUSTER, LOGS, data, formatted, read, settle, write};
 use tidelog_wire::batch::{Batch, BatchLimits};
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
@@ -37,7 +37,7 @@ const ALL: std::ops::Range<Offset> = Offset::ZERO..Offset(u64::MAX);
 struct Case {
     embedded: bool,
     with_copy: bool,
-    ending: Ending,
+    ending: ShutdownKind,
     known: FileContext,
     damage: Vec<Damage>,
     steps: Vec<Step>,
@@ -189,7 +189,7 @@ fn dumped(disk: &SimDisk, target: &Target, model: &Model, trust: Trust) -> BTree
     let mut found = BTreeSet::new();
     for files in &target.logs {
         dump(disk, files, &ALL, &mut |_| {}, &mut |dumped| {
-            if let (Dumped::Batch { bytes, path, position, .. }, Some(log)) = (dumped, files.log) {
+            if let (DumpItem::Batch { bytes, path, position, .. }, Some(log)) = (dumped, files.log) {
                 let batch = match Batch::parse(bytes.clone(), BatchLimits::default()) {
                     Ok(batch) => batch,
                     // With forged checksums the records of a batch may be invalid.

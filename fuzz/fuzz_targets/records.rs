@@ -7,7 +7,7 @@ use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Records};
 
 /// Most decompressed bytes of a batch.
 const UNPACKED_MAX: usize = 1 << 20;
@@ -29,7 +29,7 @@ fuzz_target!(|case: Case| {
         // Repeat some values, so that they compress well.
         let value = value.as_ref().map(|value| value.repeat(1 + usize::from(case.repeat % 16)));
         let pushed = builder.push(TimestampMs(*time), key.as_deref(), value.as_deref(), &[]);
-        if pushed == Ok(Pushed::Taken) {
+        if pushed == Ok(PushOutcome::Taken) {
             taken.push((key.clone(), value));
         }
     }

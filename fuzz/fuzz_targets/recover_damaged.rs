@@ -6,7 +6,7 @@ use libfuzzer_sys::fuzz_target;
 use tidelog_engine::log::recovery::Mode;
 use tidelog_fuzz::check::{Trust, recovered};
 use tidelog_fuzz::damage::Damage;
-use tidelog_fuzz::work::{Ending, Step, make};
+use tidelog_fuzz::work::{ShutdownKind, Step, make};
 use tidelog_fuzz::{formatted, settle};
 
 /// Most damages per input.
@@ -15,7 +15,7 @@ const DAMAGE_MAX: usize = 8;
 #[derive(Arbitrary, Debug)]
 struct Case {
     embedded: bool,
-    ending: Ending,
+    ending: ShutdownKind,
     damage: Vec<Damage>,
     steps: Vec<Step>,
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_engine::embedded::{self, BatchLog};
 use tidelog_engine::log::recovery::Mode;
-use tidelog_engine::log::{LogReader, LogWriter, ReadError, Visible};
+use tidelog_engine::log::{LogReader, LogWriter, ReadError, Visibility};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_wire::batch::{Batch, BatchLimits};
@@ -31,13 +31,13 @@ pub enum Trust {
 
 /// Readable content of a log.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct LogContents {
     start: Offset,
     end: Offset,
     batches: Vec<(Offset, Bytes)>,
 }
 
-impl std::fmt::Debug for Seen {
+impl std::fmt::Debug for LogContents {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let bases: Vec<u64> = self.batches.iter().map(|(base, _)| base.get()).collect();
         write!(out, "{}..{} with batches at {bases:?}", self.start, self.end)
@@ -98,9 +98,9 @@ fn embedded(disk: &SimDisk, model: &mut Model, trust: Trust) {
 }
 
 /// The engine, its logs, and the logs that accept no appends.
-type Opened = (Arc<embedded::Engine>, Vec<BatchLog>, Vec<LogId>);
+type OpenedEngine = (Arc<embedded::Engine>, Vec<BatchLog>, Vec<LogId>);
 
-fn open_embedded(disk: &SimDisk, trust: Trust) -> Option<Opened> {
+fn open_embedded(disk: &SimDisk, trust: Trust) -> Option<OpenedEngine> {
     let engine = crate::open_embedded(disk).ok()?;
     let mut logs = Vec::new();
     let mut read_only = Vec::new();
@@ -119,7 +119,7 @@ fn open_embedded(disk: &SimDisk, trust: Trust) -> Option<Opened> {
     Some((engine, logs, read_only))
 }
 
-fn inspect_all(logs: &[BatchLog], model: &Model, trust: Trust) -> Vec<Seen> {
+fn inspect_all(logs: &[BatchLog], model: &Model, trust: Trust) -> Vec<LogContents> {
     logs.iter().map(|log| look(&log.reader(), model, trust)).collect()
 }
 
@@ -171,7 +171,7 @@ fn open_replayed(disk: &SimDisk, model: &Model, trust: Trust) -> Option<(Arc<Eng
 }
 
 /// Whatever files were lost, after replay each log must start and end where the entries say.
-fn look_at_writers(writers: &[LogWriter], model: &Model, trust: Trust) -> Vec<Seen> {
+fn look_at_writers(writers: &[LogWriter], model: &Model, trust: Trust) -> Vec<LogContents> {
     let look = |writer: &LogWriter| {
         let seen = look(&writer.reader(), model, trust);
         let log = writer.log();
@@ -186,7 +186,7 @@ fn look_at_writers(writers: &[LogWriter], model: &Model, trust: Trust) -> Vec<Se
 
 /// Checks that all batches are still there after another start. There may be more: after the
 /// quarantine of a misplaced file, a batch that seemed to overlap it is complete.
-fn goes_on(before: &[Seen], again: &[Seen], crash: Crash) {
+fn goes_on(before: &[LogContents], again: &[LogContents], crash: Crash) {
     for (before, again) in before.iter().zip(again) {
         let same = (before.start, before.end) == (again.start, again.end);
         let all = before.batches.iter().all(|batch| again.batches.contains(batch));
@@ -202,8 +202,8 @@ fn open_again<T>(opened: Option<T>, trust: Trust) -> Option<T> {
 }
 
 /// Reads a whole log and checks its rules.
-pub fn look(reader: &LogReader, model: &Model, trust: Trust) -> Seen {
-    let reader = reader.seeing(Visible::Appended);
+pub fn look(reader: &LogReader, model: &Model, trust: Trust) -> LogContents {
+    let reader = reader.seeing(Visibility::Appended);
     let start = reader.start();
     let end = reader.end();
     let log = reader.log();
@@ -255,7 +255,7 @@ pub fn look(reader: &LogReader, model: &Model, trust: Trust) -> Seen {
             // A forged format or cluster id is rejected, now and later.
             Err(error) => {
                 assert_eq!(trust, Trust::Itself, "{at} of {start}..{end} of {log}: {error}");
-                return Seen { start, end, batches };
+                return LogContents { start, end, batches };
             }
         }
         assert!(batches.len() < BATCHES_MAX, "the log has an end");
@@ -263,7 +263,7 @@ pub fn look(reader: &LogReader, model: &Model, trust: Trust) -> Seen {
 
     assert_eq!(at, end, "no batch reaches beyond the end");
     chains(&reader, &batches, model, trust);
-    Seen { start, end, batches }
+    LogContents { start, end, batches }
 }
 
 fn holds(model: &Model, log: LogId, base: Offset, bytes: &Bytes) {

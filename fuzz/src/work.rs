@@ -7,12 +7,12 @@ use bytes::Bytes;
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use tidelog_engine::embedded::{self, BatchLog};
 use tidelog_engine::log::recovery::Mode;
-use tidelog_engine::log::{AppendStamp, Appended, LogWriter};
+use tidelog_engine::log::{AppendStamp, AppendedBatch, LogWriter};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, Members, ProducerTable};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_wire::batch::{Batch, Codec};
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset, RaftIndex, Term, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use crate::{CONFIG, LOGS, open, open_embedded};
 
@@ -38,18 +38,18 @@ pub enum Step {
 
 /// How the creation ends.
 #[derive(Arbitrary, Clone, Copy, Debug)]
-pub enum Ending {
+pub enum ShutdownKind {
     /// The process is killed.
     Killed,
     /// The power fails.
     PowerCut(u8),
 }
 
-impl From<Ending> for Crash {
-    fn from(ending: Ending) -> Self {
+impl From<ShutdownKind> for Crash {
+    fn from(ending: ShutdownKind) -> Self {
         match ending {
-            Ending::Killed => Self::ProcessOnly,
-            Ending::PowerCut(seed) => Self::PowerCut { seed: u64::from(seed) },
+            ShutdownKind::Killed => Self::ProcessOnly,
+            ShutdownKind::PowerCut(seed) => Self::PowerCut { seed: u64::from(seed) },
         }
     }
 }
@@ -90,13 +90,13 @@ impl Model {
             value.resize(value.len() + usize::from(bytes % 1500), b'x');
             let time = TimestampMs(1_000 + self.number as i64);
             let pushed = builder.push(time, None, Some(&value), &[]);
-            assert_eq!(pushed, Ok(Pushed::Taken), "a small record");
+            assert_eq!(pushed, Ok(PushOutcome::Taken), "a small record");
         }
         builder.build(None).expect("a batch of records")
     }
 
     /// Adds the result of an append to the model.
-    pub fn appended(&mut self, log: LogId, batch: &Batch, stamp: AppendStamp, appended: Appended) {
+    pub fn appended(&mut self, log: LogId, batch: &Batch, stamp: AppendStamp, appended: AppendedBatch) {
         let bytes = batch.stamped_bytes(appended.base_offset, stamp.leader_epoch);
         self.batches.entry((log, appended.base_offset)).or_default().insert(bytes);
         let end = appended.last_offset.plus(1);
@@ -137,7 +137,7 @@ pub fn stamp_embedded() -> AppendStamp {
 }
 
 /// Creates a directory and ends with `ending`.
-pub fn make(disk: &SimDisk, mode: Mode, steps: &[Step], ending: Ending) -> Model {
+pub fn make(disk: &SimDisk, mode: Mode, steps: &[Step], ending: ShutdownKind) -> Model {
     let mut model = Model::default();
     let steps: Vec<Step> = steps.iter().copied().take(STEPS_MAX).collect();
     for run in steps.split(|step| matches!(step, Step::Restart)) {
@@ -257,7 +257,7 @@ pub fn checkpoint(engine: &Engine, writers: &[LogWriter], index: u64) {
                 state,
                 producers: ProducerTable::new(),
                 damage: writer.damage(),
-                compacted: tidelog_engine::log::compaction::Compacted::default(),
+                compacted: tidelog_engine::log::compaction::CompactionProgress::default(),
                 closed: false,
             }
         })

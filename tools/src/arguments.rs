@@ -14,7 +14,7 @@ use crate::commands::bench::Bench;
 use crate::commands::certs::Certs;
 use crate::commands::channel::removal::Target;
 use crate::commands::clients::Connections;
-use crate::commands::cluster::arguments::{Cluster, Waiting};
+use crate::commands::cluster::arguments::{Cluster, WaitFlags};
 use crate::commands::cursor::Cursor;
 use crate::commands::dev::Dev;
 use crate::commands::dev::guard::Leftovers;
@@ -55,8 +55,8 @@ use crate::values::{
 #[derive(Debug, Parser)]
 #[command(name = "tidelog", version, max_term_width = 110, propagate_version = true)]
 pub(crate) struct Arguments {
-    /// Profile of the cluster: a file, or a name of `tidelog profile`. `tidelog up --dir D` writes
-    /// D/client.toml.
+    /// The cluster to use: a profile file with its addresses and your certificate, or a name from `tidelog
+    /// profile list`. `tidelog up --dir D` writes D/client.toml.
     #[arg(long, global = true, value_name = "FILE", env = "TIDELOG_PROFILE", value_hint = ValueHint::FilePath)]
     pub(crate) profile: Option<PathBuf>,
     /// Prints the result as one JSON object on standard output. A failed command prints {"error":
@@ -72,8 +72,9 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Runs a node for development and tests, with Kafka on localhost:9092, HTTP and the console.
     ///
-    /// It runs until Ctrl-C. Other commands use it meanwhile, unless you have given or selected a profile. Its
-    /// data is temporary unless you give --dir. Everybody on this machine may read and write without a login.
+    /// It runs until Ctrl-C. Meanwhile, other tidelog commands connect to this node, unless you have given or
+    /// selected a profile. Its data is temporary unless you give --dir. Everybody on this machine may read
+    /// and write without a login.
     ///
     /// With a command after `--`, it takes free ports, runs the command, cleans up, and exits with the
     /// command's exit code. The command gets KAFKA_BOOTSTRAP_SERVERS, TIDELOG_HTTP_URL, TIDELOG_URL and
@@ -127,8 +128,8 @@ pub(crate) enum Command {
     /// replicas at one common offset: equal chains prove that the replicas hold the same records.
     /// Exits with 1 if something is unavailable, or if the health is unknown.
     Status {
-        /// Also shows the raft groups. A group is a set of replicas that agree by Raft; it replicates the
-        /// logs of some partitions. The JSON always has them.
+        /// Also shows the raft groups. A raft group is a set of replicas that agree by Raft; it replicates
+        /// the logs of some partitions. The JSON always has them.
         #[arg(long)]
         groups: bool,
     },
@@ -144,7 +145,7 @@ pub(crate) enum Command {
     /// Adds, removes, replaces and compares nodes, and balances replicas and leaders.
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Creates, lists, describes, deletes, purges and trims channels.
+    /// Creates, lists, describes, deletes, purges and trims channels. A channel is what Kafka calls a topic.
     #[command(subcommand, visible_alias = "topic")]
     Channel(Channel),
     /// Sends records to a channel, from a file or standard input.
@@ -163,9 +164,9 @@ pub(crate) enum Command {
     /// with its headers. Exit code 0 accepts the record, and 65 rejects it.
     /// Anything else releases it, so that it is retried later. A job may run more than once.
     ///
-    /// A new group starts at the first record, backs off after failures, and writes a record to the
-    /// channel dlq.GROUP after a reject or five failures. After Ctrl-C or SIGTERM, running jobs get
-    /// the time of --grace to finish. No job outlives its worker or its lock.
+    /// A new share group starts at the first record, waits before it retries a failed record, and writes a
+    /// record to the channel dlq.GROUP after a reject or five failures. After Ctrl-C or SIGTERM, running jobs
+    /// get the time of --grace to finish. A job is killed if its worker dies or loses the lock of its record.
     Work(Work),
     /// Kills the jobs of a worker that has died or is stuck. `tidelog work` starts it.
     #[command(hide = true)]
@@ -187,8 +188,8 @@ pub(crate) enum Command {
     Token(Token),
     /// Adds, lists and removes permissions of clients.
     ///
-    /// The clients in `access.admins` of the nodes need none. By default these are all clients with a
-    /// certificate of the cluster, and all clients that do not log in.
+    /// The clients in `access.admins` of the nodes need no permissions. By default these are all clients with
+    /// a certificate of the cluster, and all clients that do not log in.
     #[command(subcommand)]
     Acl(Permission),
     /// Sets, lists and removes limits for the bytes per second that clients write and read.
@@ -216,10 +217,11 @@ pub(crate) enum Command {
     /// groups, users and permissions. If something is missing, it restores the rest, lists the gaps,
     /// and exits with 1. You can interrupt and repeat it.
     Restore(Restore),
-    /// Copies the topics of a Kafka or of another tidelog with the same offsets, and takes them over.
+    /// Copies topics from a Kafka cluster or another tidelog cluster with the same offsets, and takes them
+    /// over.
     ///
-    /// Run these commands on the cluster that gets the copies. A move takes `create`, `verify` and `promote`. A
-    /// standby takes over with `failover`. See docs/reference/mirror.md.
+    /// Run these commands on the cluster that gets the copies. To migrate to this cluster, run `create`,
+    /// `verify` and `promote`. If the source is lost, run `failover`. See docs/reference/mirror.md.
     #[command(subcommand)]
     Mirror(Mirror),
     /// Encrypts records at rest, and rotates, shows and retires the master keys.
@@ -278,7 +280,7 @@ impl Command {
 
 /// The directory of a local cluster and its server program.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Local {
+pub(crate) struct LocalFlags {
     /// Directory of the cluster.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub(crate) dir: PathBuf,
@@ -289,7 +291,7 @@ pub(crate) struct Local {
 #[derive(Debug, Args)]
 pub(crate) struct Up {
     #[command(flatten)]
-    pub(crate) local: Local,
+    pub(crate) local: LocalFlags,
     /// Name of the cluster, which the console and the command line show. It replaces an earlier name.
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<tidelog_wire::cluster_name::ClusterName>,
@@ -300,8 +302,8 @@ pub(crate) struct Up {
     /// chooses free ports.
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(0..=65_300))]
     pub(crate) base_port: Option<u16>,
-    /// Number of data groups of a new cluster, 4 by default. A group is a set of replicas that
-    /// agree by Raft; the partitions of all channels are spread over the groups.
+    /// Number of raft groups for records in a new cluster, 4 by default. A raft group is a set of replicas
+    /// that agree by Raft; the partitions of all channels are spread over these groups.
     #[arg(long, value_name = "G", value_parser = clap::value_parser!(u64).range(1..=1000))]
     pub(crate) groups: Option<u64>,
     /// Kafka clients of a new cluster must use TLS and log in with a password. `tidelog user set` adds
@@ -320,8 +322,8 @@ pub(crate) struct Up {
     /// are then shown and searched as JSON. The registry need not run yet.
     #[arg(long, value_name = "URL", value_parser = registry_url)]
     pub(crate) schema_registry: Option<String>,
-    /// Memory of each node of a new cluster, such as 512MiB. Its budgets and its number of connections follow from it.
-    /// Default: three quarters of this machine's or container's memory.
+    /// Memory of each node of a new cluster, such as 512MiB. The node derives its buffer sizes and its limit
+    /// of connections from this value. Default: three quarters of this machine's or container's memory.
     #[arg(long, value_name = "SIZE", value_parser = memory)]
     pub(crate) memory: Option<u64>,
 }
@@ -341,7 +343,7 @@ pub(crate) struct Down {
     /// Kills nodes that still run after --wait-seconds. No acknowledged record is lost.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Longest time until the nodes have stopped.
+    /// How many seconds to wait for the nodes to stop.
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(0..=86_400))]
     pub(crate) wait_seconds: u64,
 }
@@ -349,14 +351,14 @@ pub(crate) struct Down {
 #[derive(Debug, Args)]
 pub(crate) struct RestartNode {
     #[command(flatten)]
-    pub(crate) local: Local,
+    pub(crate) local: LocalFlags,
     /// Id of the node, from 0.
     #[arg(long, value_name = "I")]
     pub(crate) node: u64,
     /// Kills the node with SIGKILL, like a crash, instead of stopping it gracefully.
     #[arg(long)]
     pub(crate) kill: bool,
-    /// Restarts the node even if some groups then accept no records until it is back, because their
+    /// Restarts the node even if some raft groups then accept no records until it is back, because their
     /// other replicas are down or lack records.
     #[arg(long)]
     pub(crate) force: bool,
@@ -383,7 +385,7 @@ pub(crate) struct Demo {
 pub(crate) enum Channel {
     /// Creates channels. Returns when they accept records.
     ///
-    /// Several names, or --count, are created with up to a thousand channels per request.
+    /// To create many channels, give several names or --count. One request creates up to a thousand channels.
     Create {
         /// Names of the channels: up to 249 letters, digits, `.`, `_` and `-`.
         #[arg(value_name = "NAME", required = true, value_parser = channel_name)]
@@ -398,7 +400,8 @@ pub(crate) enum Channel {
         /// in a smaller cluster.
         #[arg(long, value_name = "R")]
         replicas: Option<u32>,
-        /// Size at which a segment file is sealed: a number of bytes, or with KiB, MiB or GiB.
+        /// Size at which a partition closes its current segment file and starts a new one: a number of bytes,
+        /// or with KiB, MiB or GiB.
         #[arg(long, value_name = "B", value_parser = size)]
         segment_bytes: Option<u64>,
         /// First offset of each partition. Default: a name that was used before continues where its
@@ -411,15 +414,15 @@ pub(crate) enum Channel {
         /// `max.message.bytes` or `message.timestamp.type`. Can be repeated.
         #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
         set: Vec<(String, String)>,
-        /// A channel that exists already is no error. It keeps its partitions and settings.
+        /// Succeeds if the channel already exists. That channel keeps its partitions and settings.
         #[arg(long)]
         if_not_exists: bool,
     },
     /// Changes the settings of a channel or its number of replicas, or adds partitions. The channel
     /// continues to take records.
     ///
-    /// The command first says what stricter retention, compaction or more partitions will destroy. On a terminal it
-    /// then asks. Otherwise it warns, and goes on.
+    /// The command first says what stricter retention, compaction or more partitions will destroy. On a
+    /// terminal it then asks for confirmation. Otherwise it warns, and continues.
     Configure {
         /// Name of the channel. `logs.*` sets the defaults of all channels whose names begin with
         /// `logs.`, and `*` those of all channels.
@@ -440,7 +443,7 @@ pub(crate) enum Channel {
         /// Takes appends again after --read-only.
         #[arg(long, conflicts_with = "read_only")]
         writable: bool,
-        /// New number of partitions. A channel never has fewer than before.
+        /// New number of partitions. You can add partitions, but not remove them.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
         partitions: Option<u32>,
         /// New number of replicas: 1, 3 or 5. The command waits until every partition has it. With 1,
@@ -453,11 +456,12 @@ pub(crate) enum Channel {
         #[command(flatten)]
         consent: Consent,
         #[command(flatten)]
-        waiting: Waiting,
+        waiting: WaitFlags,
     },
     /// Lists all channels with their sizes and rates.
     List,
-    /// Shows who reads a channel: groups and cursors with their lag, and connections that fetch from it.
+    /// Shows who reads a channel: consumer groups, share groups and cursors with their lag, and connections
+    /// that fetch from it.
     ///
     /// Exits with 1 if there may be further readers, for example because a node does not answer.
     Readers {
@@ -473,7 +477,8 @@ pub(crate) enum Channel {
     },
     /// Deletes a channel and all of its records.
     Delete(Target),
-    /// Deletes the records of all partitions. The channel, its settings and its groups stay.
+    /// Deletes the records of all partitions. The channel, its settings, and its consumer groups and share
+    /// groups stay.
     ///
     /// Records that arrive after the command has begun stay, and offsets continue. The command stops
     /// at an open transaction, and then exits with 1. Backups keep their copies.
@@ -516,7 +521,8 @@ pub(crate) struct Consume {
     /// Stops after this many records.
     #[arg(long, value_name = "N")]
     pub(crate) max: Option<u64>,
-    /// Stops at the end that the partition had at the start. This is the default without --follow.
+    /// Stops after the last record that existed when the command started. This is the default without
+    /// --follow.
     #[arg(long, conflicts_with = "follow")]
     pub(crate) until_end: bool,
     /// Waits for new records until Ctrl-C or --max.
@@ -525,8 +531,8 @@ pub(crate) struct Consume {
     /// Reads the replica on this node, whether it is the leader or not.
     #[arg(long, value_name = "ID")]
     pub(crate) node: Option<u64>,
-    /// Starts at the committed offsets of this consumer group, and commits the records that were written
-    /// out. --from applies to partitions without a commit. The group must have no members.
+    /// Starts at the committed offsets of this consumer group, and commits the offsets of the records that it
+    /// has printed. --from applies to partitions without a commit. The group must have no members.
     #[arg(long, value_name = "GROUP", conflicts_with = "node")]
     pub(crate) group: Option<String>,
     /// Prints the headers of each record and a tab before its value. The JSON always has them.

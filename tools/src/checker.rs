@@ -18,7 +18,7 @@ use std::fmt;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::records::Record;
 
-use crate::ledger::{Ledger, Written};
+use crate::ledger::{Ledger, RecordId};
 
 /// Most examples to keep per kind.
 const EXAMPLES_MAX: usize = 3;
@@ -45,7 +45,7 @@ impl fmt::Display for Finding {
 pub struct Checker<'a> {
     log: LogId,
     ledger: &'a Ledger,
-    seen: BTreeMap<Written, Offset>,
+    seen: BTreeMap<RecordId, Offset>,
     /// Number of the last record of each writer so far.
     last: BTreeMap<u64, u64>,
     next: Offset,
@@ -96,11 +96,11 @@ impl<'a> Checker<'a> {
         }
 
         self.next = Offset(offset.get().saturating_add(1));
-        let Some((stands_for, written)) = Written::read(value) else {
+        let Some((stands_for, written)) = RecordId::read(value) else {
             let shown: String = String::from_utf8_lossy(value).chars().take(60).collect();
             return self.find("never sent", || format!("offset {offset}: {shown:?}"));
         };
-        let Written { writer, number } = written;
+        let RecordId { writer, number } = written;
         let at = || format!("offset {offset}: record {number} of writer {writer}");
 
         match self.ledger.generation_of(written) {
@@ -135,7 +135,7 @@ impl<'a> Checker<'a> {
     #[must_use]
     pub fn finish(mut self) -> Vec<Finding> {
         for (offset, written) in self.ledger.acknowledged_in(self.log) {
-            let Written { writer, number } = written;
+            let RecordId { writer, number } = written;
             match self.seen.get(&written).copied() {
                 None => self.find("lost", || {
                     format!("record {number} of writer {writer}, acknowledged at offset {offset}")
@@ -175,7 +175,7 @@ mod tests {
         }
 
         for offset in 0..10 {
-            ledger.acknowledged(Written { writer: offset % 2, number: offset / 2 }, LOG, Offset(offset));
+            ledger.acknowledged(RecordId { writer: offset % 2, number: offset / 2 }, LOG, Offset(offset));
         }
         ledger
     }
@@ -200,7 +200,7 @@ mod tests {
     ) -> Vec<&'static str> {
         let mut checker = Checker::new(LOG, ledger);
         for (offset, (writer, number)) in (0..).zip(records) {
-            let written = Written { writer: *writer, number: *number };
+            let written = RecordId { writer: *writer, number: *number };
             let generation = ledger.generation_of(written).unwrap_or(LOG.generation);
             let mut record = read_back(offset, ledger.record(written, generation));
             alter(&mut record);
@@ -250,7 +250,7 @@ mod tests {
     #[test]
     fn a_rejected_record_that_is_present_is_found() {
         let mut ledger = ledger();
-        ledger.refused(Written { writer: 1, number: 5 });
+        ledger.refused(RecordId { writer: 1, number: 5 });
         let records = [good(), vec![(1, 5)]].concat();
         assert_eq!(findings(&ledger, &records), ["rejected but present"]);
         assert!(findings(&ledger, &good()).is_empty());

@@ -21,7 +21,7 @@ const FACT_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Consent {
-    /// Does not ask. Without a terminal, the command never asks.
+    /// Does not ask for confirmation. Without a terminal, the command never asks.
     #[arg(long, short)]
     yes: bool,
 }

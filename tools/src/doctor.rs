@@ -45,7 +45,7 @@ use crate::online::Timeouts;
 use crate::output::Output;
 use configuration::Start;
 pub(crate) use directory::uncovered;
-use node::{Depth, Examined};
+use node::{Depth, NodeExamination};
 use report::{Diagnosis, Report};
 
 #[derive(Debug, Args)]
@@ -126,7 +126,7 @@ pub(crate) async fn run(doctor: Doctor, profile: Option<&Path>, output: &Output)
 }
 
 /// Examines the cluster of a node, and what would prevent its next start. `None` unless the node answers.
-async fn running_node(start: &Start) -> Option<cluster::Seen> {
+async fn running_node(start: &Start) -> Option<cluster::ClusterExamination> {
     let settings = start.settings().ok()?;
     let dir = start.data_dir(Some(&settings)).filter(|dir| matches!(files::is_locked(dir), Ok(true)))?;
     let profile = own_node::profile_of(&settings).ok()?;
@@ -149,7 +149,7 @@ async fn running_node(start: &Start) -> Option<cluster::Seen> {
 
 /// Examines a stopped node. If it has lost its disk, the next step depends on the other nodes of its cluster.
 async fn stopped_node(start: &Start, depth: Depth) -> Report {
-    let Examined { mut report, .. } = node::examine(start, depth);
+    let NodeExamination { mut report, .. } = node::examine(start, depth);
     if let Some((layout, node)) = &start.local
         && let Some(lost) = report.diagnoses_mut().find(|found| found.kind.loses_disk())
         && let Some(next) = cluster::examine(&layout.profile()).await.report.step_for_down(*node)

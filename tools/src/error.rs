@@ -13,7 +13,7 @@ use tidelog_messages::protocol::as_cause;
 use tidelog_node::unsafe_recovery::RecoverError;
 use tidelog_operations::OperationError;
 use tidelog_wire::codes::{Code, Coded};
-use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition, RaftIndex};
 use tidelog_wire::keys::MasterKeyId;
 
 use crate::commands::produce::input::InputError;
@@ -192,10 +192,11 @@ error_table! {
         )]
         Input(#[from] InputError) => NotCommitted,
         #[error(
-            "E3218 log {log}: records up to offset {end} are committed, but fetches return none from offset {offset} on; none were \
-             skipped: see `tidelog status`, or read another replica (`--node`)"
+            "E3218 partition {} of channel `{channel}`: records up to offset {end} are committed, but fetches return none from \
+             offset {offset} on; none were skipped: see `tidelog status`, or read another replica (`--node`)",
+            log.partition
         )]
-        Stalled { log: LogId, offset: Offset, end: Offset } => NotCommitted,
+        Stalled { channel: String, log: LogId, offset: Offset, end: Offset } => NotCommitted,
         #[error("E3219 interrupted; records that were acknowledged before are safe")]
         Interrupted => Unknown,
         #[error(
@@ -208,8 +209,8 @@ error_table! {
             "E3223 a guarantee is broken: {broken}; keep the cluster's directory as evidence, and report this error"
         )]
         GuaranteeBroken { broken: String } => NotCommitted,
-        #[error("E3224 node {node} has no replica of log {log}: `tidelog status` shows the nodes that have one")]
-        NoReplica { log: LogId, node: NodeId } => NotCommitted,
+        #[error("E3224 node {node} has no replica of partition {partition} of channel `{channel}`: `tidelog status` shows the nodes that have one")]
+        NoReplica { channel: String, partition: Partition, node: NodeId } => NotCommitted,
         #[error(
             "E3225 found {ranges} damaged ranges; all records outside of them can be read: \
              `tidelog segment repair PATH --from COPY` shows what it can repair"
@@ -225,12 +226,12 @@ error_table! {
         )]
         NotCompared { logs: usize } => NotCommitted,
         #[error(
-            "E3241 cannot compare log {log} on {side}: {why}; replicas not compared: {replicas}, all others are equal: fix the \
+            "E3241 cannot compare {log} on {side}: {why}; replicas not compared: {replicas}, all others are equal: fix the \
              cause, then repeat this command"
         )]
         ReplicasNotCompared { replicas: usize, log: String, side: String, why: String } => NotCommitted,
         #[error(
-            "E3250 {ranges} damaged ranges in replicas, the first in log {log} on node {node}; nodes repair damage from other \
+            "E3250 {ranges} damaged ranges in replicas, the first in {log} on node {node}; nodes repair damage from other \
              replicas: repeat this command in a minute, and if ranges remain see `tidelog explain E3250`"
         )]
         DamagedReplicas { ranges: usize, log: String, node: NodeId } => NotCommitted,
@@ -274,13 +275,13 @@ error_table! {
         )]
         RemoteMember { node: u64, peer: String } => NotCommitted,
         #[error(
-            "E3234 group {group} has no other reachable voter; its leader stays: see `tidelog cluster status`"
+            "E3234 raft group {group} has no other reachable voter; its leader stays: see `tidelog cluster status`"
         )]
         NoTransferTarget { group: GroupId } => NotCommitted,
         #[error("E3235 {refused} of {asked} channels were not created; the others were")]
         NotCreated { refused: usize, asked: usize } => NotCommitted,
-        #[error("E3236 log {log} has no cursor `{name}`: `tidelog cursor list` shows all")]
-        NoCursor { log: LogId, name: String } => NotCommitted,
+        #[error("E3236 partition {partition} of channel `{channel}` has no cursor `{name}`: `tidelog cursor list` shows all")]
+        NoCursor { channel: String, partition: Partition, name: String } => NotCommitted,
         #[error("E3390 there is no transactional id `{id}`: `tidelog transaction list --all` shows all")]
         NoTransactionalId { id: String } => NotCommitted,
         #[error("E3391 {found}; nothing was aborted: `tidelog transaction list` shows the open transactions")]
@@ -311,7 +312,7 @@ error_table! {
         )]
         LostNodeExists { node: u64 } => NotCommitted,
         #[error(
-            "E3266 group {group}: this node has entries up to {last}, and node {node} has more; nothing was changed: \
+            "E3266 raft group {group}: this node has entries up to {last}, and node {node} has more; nothing was changed: \
              run this command on the data directory of node {node}"
         )]
         LongerLogElsewhere { group: GroupId, node: NodeId, last: RaftIndex } => NotCommitted,

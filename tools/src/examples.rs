@@ -25,3 +25,6 @@ fn with_examples(command: Command, parents: &str) -> Command {
     let lines: String = examples.lines().flat_map(|line| ["\n  ", line]).collect();
     command.after_help(format!("{before}Examples:{lines}"))
 }
+
+#[cfg(test)]
+mod tests;

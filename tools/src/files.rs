@@ -32,7 +32,7 @@ pub fn failed(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> Cl
     move |source| CliError::File { path, action, source }
 }
 
-/// Creates the folder and its parents with access for this user only, whatever the umask. They hold
+/// Creates the folder and its parents with access for this user only, even with a lax umask. They hold
 /// records and keys.
 pub fn create_folder(path: &Path) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed(path, "create the folder"))

@@ -12,7 +12,7 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
 /// Identifies a record: its writer, and its number among the records of that writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Written {
+pub struct RecordId {
     /// Number of the writer.
     pub writer: u64,
     /// Number of the record, from 0, over all partitions.
@@ -41,13 +41,13 @@ pub enum Sizes {
 pub struct Ledger {
     sizes: Sizes,
     writers: BTreeMap<u64, Writer>,
-    acknowledged: BTreeMap<LogId, Vec<(Offset, Written)>>,
-    refused: BTreeSet<Written>,
+    acknowledged: BTreeMap<LogId, Vec<(Offset, RecordId)>>,
+    refused: BTreeSet<RecordId>,
     deleted: BTreeSet<Generation>,
     unknown: u64,
 }
 
-impl Written {
+impl RecordId {
     /// Parses a value. Returns `None` if the load did not write it.
     pub(crate) fn read(value: &[u8]) -> Option<(Generation, Self)> {
         let mut words = value.split(|byte| *byte == b' ');
@@ -65,7 +65,7 @@ impl Ledger {
 
     /// Returns the content of a record for a generation. It is always the same.
     #[must_use]
-    pub fn record(&self, Written { writer, number }: Written, generation: Generation) -> NewRecord {
+    pub fn record(&self, RecordId { writer, number }: RecordId, generation: Generation) -> NewRecord {
         let mut rng = Rng::with_seed(Rng::with_seed(writer).u64(..) ^ number);
         let (bytes, has_key) = match self.sizes {
             Sizes::Mixed => {
@@ -94,29 +94,29 @@ impl Ledger {
     }
 
     /// Returns the next record of a writer. The caller is about to send it.
-    pub fn send(&mut self, writer: u64) -> Written {
+    pub fn send(&mut self, writer: u64) -> RecordId {
         let number = self.writers.get_mut(&writer).map_or(0, |writer| {
             let number = writer.next;
             writer.next = number.saturating_add(1);
             number
         });
-        Written { writer, number }
+        RecordId { writer, number }
     }
 
     /// The record is durable at this offset.
-    pub fn acknowledged(&mut self, written: Written, log: LogId, offset: Offset) {
+    pub fn acknowledged(&mut self, written: RecordId, log: LogId, offset: Offset) {
         self.acknowledged.entry(log).or_default().push((offset, written));
     }
 
     /// The producer reported that the record is not in the log and never will be.
-    pub fn refused(&mut self, written: Written) {
+    pub fn refused(&mut self, written: RecordId) {
         self.refused.insert(written);
     }
 
     /// Stores the outcome that the producer of `generation` reported for a record.
     pub fn delivered(
         &mut self,
-        written: Written,
+        written: RecordId,
         generation: Generation,
         outcome: &Result<Delivered, ClientError>,
     ) {
@@ -141,7 +141,7 @@ impl Ledger {
     }
 
     /// Returns the acknowledged records of a log, ordered by offset.
-    pub(crate) fn acknowledged_in(&self, log: LogId) -> Vec<(Offset, Written)> {
+    pub(crate) fn acknowledged_in(&self, log: LogId) -> Vec<(Offset, RecordId)> {
         let mut all = self.acknowledged.get(&log).cloned().unwrap_or_default();
         all.sort_unstable();
         all
@@ -181,12 +181,12 @@ impl Ledger {
     }
 
     /// Returns the generation for which a record was sent. `None` if it was never sent.
-    pub(crate) fn generation_of(&self, written: Written) -> Option<Generation> {
+    pub(crate) fn generation_of(&self, written: RecordId) -> Option<Generation> {
         let writer = self.writers.get(&written.writer)?;
         (written.number < writer.next).then_some(writer.generation)
     }
 
-    pub(crate) fn was_refused(&self, written: Written) -> bool {
+    pub(crate) fn was_refused(&self, written: RecordId) -> bool {
         self.refused.contains(&written)
     }
 }
@@ -198,21 +198,21 @@ mod tests {
     #[test]
     fn a_value_contains_its_writer_and_generation() {
         for number in 0..100 {
-            let written = Written { writer: 7, number };
+            let written = RecordId { writer: 7, number };
             let value = Ledger::default().record(written, Generation(3)).value.unwrap();
-            assert_eq!(Written::read(&value), Some((Generation(3), written)));
+            assert_eq!(RecordId::read(&value), Some((Generation(3), written)));
         }
         for noise in [&b""[..], b"3 7", b"3 7 x ....", &[0xff, 0x20]] {
-            assert_eq!(Written::read(noise), None);
+            assert_eq!(RecordId::read(noise), None);
         }
     }
 
     #[test]
     fn a_fixed_size_is_exact_unless_the_numbers_need_more() {
-        let written = Written { writer: 7, number: 12_345 };
+        let written = RecordId { writer: 7, number: 12_345 };
         for (asked, expected) in [(1021, 1021), (11, 11), (8, "3 7 12345 ".len())] {
             let value = Ledger::new(Sizes::Fixed(asked)).record(written, Generation(3)).value.unwrap();
-            assert_eq!((value.len(), Written::read(&value)), (expected, Some((Generation(3), written))));
+            assert_eq!((value.len(), RecordId::read(&value)), (expected, Some((Generation(3), written))));
         }
     }
 }

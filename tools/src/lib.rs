@@ -17,6 +17,7 @@ mod examples;
 pub mod files;
 pub mod ledger;
 pub mod local;
+mod log_names;
 mod master_keys;
 pub mod measure;
 mod online;

@@ -36,15 +36,15 @@ use crate::error::Result;
 use crate::files;
 
 pub use admin::Page;
-pub use bring::{Brought, clear, start};
-pub(crate) use bring::{Stopped, Until, check_stopped, kill_all, restart_node, start_with, stop};
+pub use bring::{ReadyCluster, clear, start};
+pub(crate) use bring::{RestartGoal, StopOutcome, check_stopped, kill_all, restart_node, start_with, stop};
 pub(crate) use change::{NewNode, add_node, begun_node, end_node, make_node, replace_node};
 pub(crate) use kafka::{JAVA_TIMEOUTS, PARTITIONER, TIMEOUTS};
 pub use layout::{Layout, Shape};
 pub(crate) use ports::{BlockClaim, is_remote};
 pub use ports::{NodeAddresses, PORTS, free_block_in};
 pub use process::NodeProcess;
-pub(crate) use process::{Ending, has_ended, send_signal};
+pub(crate) use process::{StopMethod, has_ended, send_signal};
 
 /// The server program next to this one.
 pub(crate) fn server_beside() -> Result<PathBuf> {

@@ -15,7 +15,7 @@
 //! raft-engine creates its files itself. They get their owner before their folder moves, and before the lock of the
 //! directory ends. If the command is killed earlier, its repetition or the doctor's step corrects them.
 //!
-//! Commands write to a data directory or a raft volume only through [`KeepOwner`]. `files` applies the rule to
+//! Commands write to a data directory or a raft volume only through [`OwnerKeepingStorage`]. `files` applies the rule to
 //! certificates and locks.
 
 use std::io;
@@ -110,9 +110,9 @@ impl Drop for Lock {
 
 /// The files of the operating system, with the rule above.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct KeepOwner;
+pub(crate) struct OwnerKeepingStorage;
 
-impl Storage for KeepOwner {
+impl Storage for OwnerKeepingStorage {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let file = OsStorage.open(path, mode)?;
         if mode == OpenMode::CreateNew {

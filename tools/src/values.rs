@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, ValueHint};
 use tidelog_client::Start;
-use tidelog_operations::restore::Until;
+use tidelog_operations::restore::RestoreLimit;
 use tidelog_state::channels::settings::without_unit;
 use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::limits::{CHANNEL_NAME_BYTES_MAX, MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
@@ -20,7 +20,7 @@ pub(crate) struct Server {
     /// next to this program.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::ExecutablePath)]
     pub(crate) tidelogd: Option<PathBuf>,
-    /// Longest time without progress while nodes become ready.
+    /// Gives up if the starting nodes make no progress for this many seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) wait_seconds: u64,
 }
@@ -158,11 +158,11 @@ pub(crate) fn delimiter(text: &str) -> Result<u8, &'static str> {
 }
 
 /// Reads where a restore ends.
-pub(crate) fn until(text: &str) -> Result<Until, &'static str> {
+pub(crate) fn until(text: &str) -> Result<RestoreLimit, &'static str> {
     if let Ok(offset) = text.parse() {
-        return Ok(Until::Offset(Offset(offset)));
+        return Ok(RestoreLimit::Offset(Offset(offset)));
     }
-    times::parse(text, times::now()).map(Until::Time).ok_or(
+    times::parse(text, times::now()).map(RestoreLimit::Time).ok_or(
         "expected an offset, an age (90s, 15m, 6h, 7d, 2w), or a date with or without a time (2026-12-14, \
          2026-12-14T10:00, 2026-12-14T10:00+01:00)",
     )

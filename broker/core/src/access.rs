@@ -1,4 +1,5 @@
-//! Access: how clients log in, and what administrators change about users, permissions, quotas and certificates.
+//! A cluster must know who its clients are, and what each client may use. This feature checks logins, and
+//! lets administrators change users, permissions, quotas and certificates.
 //!
 //! | file | contents |
 //! |---|---|
@@ -6,9 +7,9 @@
 //! | `tokens` | logins with the token of an OIDC provider |
 //! | `users` | lists and changes users, permissions and quotas |
 //! | `certificates` | the certificates of this node and of its clients; revocations |
-//! | `quotas`, `buckets` | lets requests wait for their quota |
+//! | `quotas`, `buckets` | makes a request wait until its client is within its quota of bytes per second |
 //!
-//! Not here: whether a caller may do something, which every feature asks its [`Context`].
+//! Not here: the permission checks. Every feature gets them from its [`Context`].
 
 pub(crate) mod authentication;
 mod buckets;
@@ -19,23 +20,23 @@ mod users;
 
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tidelog_tls::{Credentials, HostCredentials};
 
 use crate::context::Context;
 use crate::forwarding;
-use crate::mutex::Mutex;
 
 /// Logins, users, permissions, quotas and certificates, for one client.
 #[derive(Clone, Copy, Debug)]
 pub struct Access<'a> {
     context: &'a Arc<Context>,
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<AccessState>,
 }
 
-/// What all callers share.
+/// The state of logins, certificates and quotas on this node, which all callers share.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    forwarding: Arc<forwarding::Shared>,
+pub(crate) struct AccessState {
+    forwarding: Arc<forwarding::ForwardingState>,
     credentials: OnceLock<(Credentials, Option<HostCredentials>)>,
     admin_certificate: OnceLock<HostCredentials>,
     certificates: certificates::Certificates,
@@ -43,8 +44,8 @@ pub(crate) struct Shared {
     tokens: Mutex<Option<Arc<dyn tokens::Tokens>>>,
 }
 
-impl Shared {
-    pub(crate) fn new(forwarding: &Arc<forwarding::Shared>) -> Self {
+impl AccessState {
+    pub(crate) fn new(forwarding: &Arc<forwarding::ForwardingState>) -> Self {
         Self {
             forwarding: Arc::clone(forwarding),
             credentials: OnceLock::new(),

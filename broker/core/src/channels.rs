@@ -1,8 +1,10 @@
-//! Channels: create, change, delete and trim; and ids for idempotent producers.
+//! Clients create, change, delete and trim channels (Kafka's topics), and expect to use the result at once.
+//! This feature answers these requests. It also hands out the ids of idempotent producers, and sets and reads
+//! *cursors*: named offsets that are stored with a partition log.
 //!
-//! To create or delete a channel takes two steps. First the meta group commits the change, then the
-//! groups that carry the logs open or close them. The broker answers after the second step, so that
-//! the client can use the result at once.
+//! Creating or deleting a channel takes two steps. First the meta group commits the change. Then the raft
+//! groups that store the channel's logs open or close these logs. The broker answers only after the second
+//! step.
 
 mod budget;
 pub(crate) mod lookup;
@@ -21,7 +23,7 @@ use tidelog_messages::protocol::{
 };
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::{
-    self, Beginning, CHANNELS_MAX, Channel, ChannelChange, ChannelState, PARTITIONS_MAX,
+    self, CHANNELS_MAX, Channel, ChannelChange, ChannelState, LogBeginning, PARTITIONS_MAX,
 };
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
@@ -46,17 +48,17 @@ const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug)]
 pub struct Channels<'a> {
     context: &'a Arc<Context>,
-    shared: &'a Shared,
+    shared: &'a ChannelsState,
 }
 
-/// What all callers share.
+/// The state of channels on this node, which all callers share.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct ChannelsState {
     channels: Arc<Budget>,
     partitions: Arc<Budget>,
 }
 
-impl Shared {
+impl ChannelsState {
     pub(crate) fn new(budgets: &Budgets) -> Self {
         let task = "Delete channels that this principal may create or alter and does not need: see `tidelog channel list`.";
         let budget = |what, total: u32| budgets.budget(what, total.into(), task);
@@ -131,7 +133,7 @@ impl Channels<'_> {
                 return Err(BrokerError::InvalidRequest { reason });
             }
             ChannelStart::Restored(begins) => channels::ChannelStart::Restored {
-                begins: begins.into_iter().map(|(offset, chain)| Beginning { offset, chain }).collect(),
+                begins: begins.into_iter().map(|(offset, chain)| LogBeginning { offset, chain }).collect(),
                 epoch_base: epoch_base_at(self.context.attached()?.append_time()),
             },
         };
@@ -416,7 +418,7 @@ pub(crate) fn random_uuid(random: &dyn Random) -> Result<ChannelUuid, BrokerErro
     Ok(ChannelUuid((number & !VERSION & !VARIANT) | (4 << 76) | (0b10 << 62)))
 }
 
-// Cursors: durable named offsets of a log, stored by the group that carries the log.
+// Cursors: durable named offsets of a log, stored by the raft group that carries the log.
 //
 // A cursor belongs to one generation of a channel. If the channel is created again, the cursors of
 // its name are at the first offset of the new log.
@@ -487,7 +489,7 @@ impl Channels<'_> {
         let handle = self.context.open()?;
         let group = self.context.led_group(handle, log)?;
         log_barrier(handle, group, log, self.context.limits().request).await?;
-        let cursors = read(handle).ok_or_else(|| not_ready!("log {log}"))?;
+        let cursors = read(handle).ok_or_else(|| not_ready!("{log:#}"))?;
         let wanted = cursors.into_iter().filter(|(found, _)| name.is_none_or(|name| name == found));
         Ok(wanted.map(|(name, offset)| CursorInfo { name, offset }).collect())
     }

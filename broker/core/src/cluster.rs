@@ -1,12 +1,13 @@
-//! The cluster as operators see it and change it.
+//! Operators need to see and change the cluster itself: its nodes, its raft groups, and how the load is
+//! spread. This feature answers their requests.
 //!
 //! | file | content |
 //! |---|---|
-//! | `views` | nodes, groups and channels |
+//! | `views` | descriptions of nodes, raft groups and channels |
 //! | `members` | removal of nodes, zones |
-//! | `balance` | the plan of moves, its settings, drains |
+//! | `balance` | planned moves of replicas and leaders; settings of the balancer; keeping leaders off a node |
 //! | `leaders` | elections of preferred leaders |
-//! | `readiness` | whether other nodes may be stopped |
+//! | `readiness` | whether this node has caught up, so that another node may be stopped |
 //! | `name` | the name of the cluster |
 //! | `echo` | round-trip times |
 
@@ -23,7 +24,7 @@ use crate::context::Context;
 use crate::forwarding::Forwarder;
 use crate::records::Records;
 
-/// The nodes and raft groups of the cluster, for one client. Its state is the catalogue, so it has no `Shared`.
+/// The nodes and raft groups of the cluster, for one client. Its state is the catalogue, so it needs no type for its own state.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterAdmin<'a> {
     pub(crate) context: &'a Context,

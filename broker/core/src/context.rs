@@ -1,14 +1,15 @@
-//! What every feature gets: the node, its clock and limits, and who calls.
+//! Every feature needs the node, its clock, its limits, and the identity of the caller. A [`Context`]
+//! provides them.
 //!
-//! A connection has one [`Context`]. All contexts of a node share everything but the caller. A context knows no
-//! feature, and has no state of one.
+//! Each connection has one context. All contexts of a node share everything except the caller. A context
+//! knows no feature, and holds no state of a feature.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `permissions`, `rules` | whether the caller may do something |
 //! | `refusals`, `throttle` | logs refused requests at a limited rate |
-//! | `catalogue` | confirms and changes the catalogue; events |
-//! | `auditing`, `activity`, `pace` | what the audit log learns about the caller |
+//! | `catalogue` | reads and changes the catalogue, which is the replicated metadata of the cluster; notes events |
+//! | `auditing`, `activity`, `pace` | collects the caller's actions for the audit log, and limits the rate of its changes |
 //! | `connections` | the open connections of all clients, and what each fetches |
 //! | `logs` | whether this node leads a log, and may read it |
 
@@ -37,9 +38,9 @@ use tidelog_wire::ids::{CertificateId, GroupId, Incarnation, NodeId, TimestampMs
 use tokio::sync::watch;
 
 use crate::counts::FrontEndCounts;
-use crate::effects::{Deadline, Effects, Later};
+use crate::effects::{BoxedFuture, Deadline, Effects};
 use crate::error::{BrokerError, not_ready};
-use crate::fairness::{Budget, Budgets, FairPermit, FairSemaphore, InUse, Limit};
+use crate::fairness::{Budget, Budgets, FairPermit, FairSemaphore, Limit, LimitUsage};
 use crate::limits::Limits;
 pub(crate) use auditing::WAITING_FOR_TENANTS_MAX;
 pub(crate) use catalogue::CURRENT_MAX;
@@ -49,11 +50,11 @@ use throttle::Throttle;
 
 /// The node, as one caller sees it.
 pub struct Context {
-    shared: Arc<Shared>,
+    shared: Arc<NodeContext>,
     caller: Caller,
     /// Who the client is, also if it is an administrator. `None` for the node itself.
     pub(crate) principal: Option<Principal>,
-    /// The same, as logs know the client.
+    /// The principal in the form in which logs store it, as the owner of producer ids.
     pub(crate) owner: Owner,
     /// Where the client connects from. The port is 0 if it is unknown.
     pub(crate) address: Option<SocketAddr>,
@@ -61,11 +62,11 @@ pub struct Context {
     pub(crate) certificate: Option<CertificateId>,
     /// Its connection to this node, if it has one of its own.
     connection: OnceLock<Arc<connections::OpenConnection>>,
-    accessed: auditing::Accessed,
+    accessed: auditing::AccessedChannels,
 }
 
 /// What all contexts of a node share.
-struct Shared {
+struct NodeContext {
     node: NodeId,
     limits: Limits,
     effects: Effects,
@@ -76,7 +77,7 @@ struct Shared {
     budgets: Budgets,
     handle: OnceLock<NodeHandle>,
     refusals: Throttle,
-    auditing: auditing::Auditing,
+    auditing: auditing::AuditState,
     connections: connections::Connections,
     stopping: watch::Sender<bool>,
 }
@@ -100,7 +101,7 @@ impl Context {
         metrics: Arc<NodeMetrics>,
         effects: Effects,
     ) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(NodeContext {
             node,
             limits,
             admins,
@@ -109,7 +110,7 @@ impl Context {
             budgets: Budgets::new(Arc::clone(&effects.clock)),
             handle: OnceLock::new(),
             refusals: Throttle::default(),
-            auditing: auditing::Auditing::default(),
+            auditing: auditing::AuditState::default(),
             connections: connections::Connections::default(),
             stopping: watch::Sender::new(false),
             effects,
@@ -126,7 +127,7 @@ impl Context {
             address: None,
             certificate: None,
             connection,
-            accessed: auditing::Accessed::default(),
+            accessed: auditing::AccessedChannels::default(),
         }
     }
 
@@ -155,7 +156,7 @@ impl Context {
             address,
             certificate,
             connection: OnceLock::new(),
-            accessed: auditing::Accessed::default(),
+            accessed: auditing::AccessedChannels::default(),
         })
     }
 
@@ -169,7 +170,7 @@ impl Context {
             address: None,
             certificate: None,
             connection: OnceLock::new(),
-            accessed: auditing::Accessed::default(),
+            accessed: auditing::AccessedChannels::default(),
         })
     }
 
@@ -204,7 +205,7 @@ impl Context {
     }
 
     /// Completes once [`Context::begin_stop`] is called, or if it was called before.
-    pub fn stopped(&self) -> Later<()> {
+    pub fn stopped(&self) -> BoxedFuture<()> {
         let mut stopping = self.shared.stopping.subscribe();
         Box::pin(async move {
             // An error means that the broker was dropped, which is a reason to stop, too.
@@ -300,7 +301,7 @@ impl Context {
     pub fn report_limit(
         &self,
         what: impl Into<String>,
-        read: impl Fn() -> Option<InUse> + Send + Sync + 'static,
+        read: impl Fn() -> Option<LimitUsage> + Send + Sync + 'static,
         task: &'static str,
     ) {
         self.shared.budgets.limits.lock().push(Limit { what: what.into(), read: Box::new(read), task });

@@ -1,4 +1,5 @@
-//! Counters of the broker and of the front-ends.
+//! The broker and the front-ends count what they do, for the page of metrics. This module declares their
+//! counters.
 //!
 //! Not here: the metrics of consensus and engine (`tidelog_consensus::metrics`).
 

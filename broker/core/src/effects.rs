@@ -1,5 +1,6 @@
-//! Time, threads and random numbers. No other file of the crate gets them from the operating system or from
-//! tokio, so a simulator can run the broker in one thread with virtual time.
+//! The simulator must be able to run the broker in one thread, with virtual time. So the broker gets time,
+//! threads and random numbers only from this module. No other file of the crate takes them from the operating
+//! system or from tokio.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -10,7 +11,7 @@ use std::{fmt, io};
 use tidelog_node::runtime::{Clock, Executor, Job, SystemClock, TimedOut, TokioExecutor};
 
 /// A result that comes later.
-pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A source of numbers that nobody can guess.
 pub trait Random: fmt::Debug + Send + Sync {

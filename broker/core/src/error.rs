@@ -1,10 +1,14 @@
 //! [`BrokerError`]: why a request was not carried out. The one error type of all front-ends.
 //!
 //! An error of a proposal ([`ProposeError`]) arrives here unchanged from the raft core. The other
-//! variants come from the checks of the broker, from apply ([`Refusal`]) and from reads
-//! ([`ReadError`]).
+//! variants come from the checks of the broker, from committed commands that the state machine has refused
+//! ([`Refusal`]) and from reads ([`ReadError`]).
 //!
-//! [`BrokerError::reply`] sums up each error for programs.
+//! [`BrokerError::reply`] turns an error into what a client program needs: a code, and whether and where to
+//! retry.
+//!
+//! A message prints a log with `{log:#}`, which has no channel name. The front-end adds the names that its client
+//! may see, with [`Context::with_channel_names`](crate::Context::with_channel_names).
 
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::encryption::KeyError;
@@ -32,14 +36,14 @@ const KEYS_FULL_MS: u32 = 60_000;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum BrokerError {
-    /// A group did not carry out a command. Only [`ProposeError::MayHaveCommitted`] leaves open
+    /// A raft group did not carry out a command. Only [`ProposeError::MayHaveCommitted`] leaves open
     /// whether it still will.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error("E2103 there is no channel `{name}`; nothing was done: create it, or list the existing channels")]
     UnknownChannel { name: String },
     #[error(
-        "E2104 there is no log {log}: {reason}; nothing was done: refresh the channel's metadata, then retry with its log ids"
+        "E2104 there is no {log:#}: {reason}; nothing was done: refresh the channel's metadata, then retry with its log ids"
     )]
     UnknownLog {
         log: LogId,
@@ -51,7 +55,7 @@ pub enum BrokerError {
          deleted and created again; nothing was done: refresh the metadata, then continue with the current generation"
     )]
     GenerationMismatch { asked: Generation, current: Generation },
-    #[error("E2106 log {log}: offset {asked} is outside of {start}..={end}: use an offset in this range")]
+    #[error("E2106 {log:#}: offset {asked} is outside of {start}..={end}: use an offset in this range")]
     OffsetOutOfRange { log: LogId, asked: Offset, start: Offset, end: Offset },
     #[error(
         "E2107 the batch has {bytes} bytes, the limit is {max}; nothing was appended: send smaller batches, or raise \
@@ -87,18 +91,18 @@ pub enum BrokerError {
     )]
     UnknownProducer { producer: ProducerId, found: i32 },
     #[error(
-        "E2760 log {log}: an earlier batch of this producer had the same epoch and sequence numbers, but other records; \
+        "E2760 {log:#}: an earlier batch of this producer had the same epoch and sequence numbers, but other records; \
          nothing was appended: send the records again with a new epoch or producer id"
     )]
     // The message omits the offset, because a producer that may not read could guess the stored records one by one.
     OtherRecords { log: LogId, offset: Offset },
     #[error(
-        "E2761 log {log}: the batch has the sequence numbers of a stored one, which the node could not compare with it; cause: \
+        "E2761 {log:#}: the batch has the sequence numbers of a stored one, which the node could not compare with it; cause: \
          {cause}; its records may or may not be stored: send the same batch again"
     )]
     RetryUnverified { log: LogId, cause: String },
     #[error(
-        "E2155 log {log}: this principal has {active} active producers, its share in this log or its raft group; nothing \
+        "E2155 {log:#}: this principal has {active} active producers, its share in this log or its raft group; nothing \
          was appended: retry later, and use each producer for many records"
     )]
     TooManyProducers { log: LogId, active: u64 },
@@ -111,7 +115,7 @@ pub enum BrokerError {
         content: u64,
     },
     #[error(
-        "E2181 log {log}: this principal has {kept} idempotency keys, its share in this raft group; nothing was appended: \
+        "E2181 {log:#}: this principal has {kept} idempotency keys, its share in this raft group; nothing was appended: \
          retry when older keys have expired, and send more records in each request"
     )]
     TooManyKeys { log: LogId, kept: u64 },
@@ -144,13 +148,13 @@ pub enum BrokerError {
     NotAborted { id: String, number: u64 },
     /// The transaction that an operator wants to abort in one log is not a copied one.
     #[error(
-        "E2421 log {log}: the transaction of producer {producer} has a transactional id, and an abort in one log would \
+        "E2421 {log:#}: the transaction of producer {producer} has a transactional id, and an abort in one log would \
          tear it; nothing was done: find the id with `tidelog channel describe`, and abort that"
     )]
     HasCoordinator { log: LogId, producer: ProducerId },
     #[error(
-        "E2430 log {log}: this worker does not hold the lock of offset {offset}; nothing was acknowledged, and the records may be \
-         delivered again: renew locks in time, or raise `share.record.lock.duration.ms` of the group"
+        "E2430 {log:#}: this worker does not hold the lock of offset {offset}; nothing was acknowledged, and the records may be \
+         delivered again: renew locks in time, or raise `share.record.lock.duration.ms` of the share group"
     )]
     LockLost { log: LogId, offset: Offset },
     #[error(
@@ -198,7 +202,7 @@ pub enum BrokerError {
     #[error("E2114 {what} is not ready yet; nothing was done: retry shortly")]
     NotReady { what: String },
     #[error(
-        "E2115 log {log}: offsets {start}..{end} are damaged on this node; nothing was read: read them from another replica, \
+        "E2115 {log:#}: offsets {start}..{end} are damaged on this node; nothing was read: read them from another replica, \
          and check this node's disk"
     )]
     DamagedRange {
@@ -208,7 +212,7 @@ pub enum BrokerError {
         end: Offset,
     },
     #[error(
-        "E2122 log {log}: the disk of this node cannot read offsets {start}..{end} now: {said}; nothing was read: read them \
+        "E2122 {log:#}: the disk of this node cannot read offsets {start}..{end} now: {said}; nothing was read: read them \
          from another replica, and check this node's disk"
     )]
     UnreadableRange {
@@ -285,7 +289,7 @@ pub enum BrokerError {
     )]
     Revoked { id: CertificateId },
     #[error(
-        "E2191 {id} is the certificate of node {node}, without which group {group} and {others} more have no majority; nothing \
+        "E2191 {id} is the certificate of node {node}, without which raft group {group} and {others} more have no majority; nothing \
          was changed: give the node a new certificate first, start the nodes that are down, or add --force"
     )]
     TakesMajority { id: CertificateId, node: NodeId, group: GroupId, others: usize },
@@ -311,16 +315,16 @@ pub enum BrokerError {
         resource: String,
     },
     #[error(
-        "E2120 log {log}: the read failed: {reason}; read from another replica, and check this node's disk"
+        "E2120 {log:#}: the read failed: {reason}; read from another replica, and check this node's disk"
     )]
     ReadFailed { log: LogId, reason: String },
     #[error(
-        "E2601 log {log}: the batch at offset {offset} is encrypted with key {key}, which this node does not have; nothing was \
+        "E2601 {log:#}: the batch at offset {offset} is encrypted with key {key}, which this node does not have; nothing was \
          read: give the node the master key or the key file; if no copy is left, see `tidelog explain E2601`"
     )]
     UnknownKey { log: LogId, offset: Offset, key: KeyId },
     #[error(
-        "E2602 log {log}: the batch at offset {offset} has a correct checksum, but key {key} does not authenticate it; nothing \
+        "E2602 {log:#}: the batch at offset {offset} has a correct checksum, but key {key} does not authenticate it; nothing \
          was read or changed: compare the replicas with `tidelog cluster compare`, and find out who can write to their files"
     )]
     WrongTag { log: LogId, offset: Offset, key: KeyId },
@@ -328,7 +332,7 @@ pub enum BrokerError {
     #[error(transparent)]
     NotArchived { reason: ErrorText },
     #[error(
-        "E2165 node {node} got the request {what}, but its answer did not arrive; the request may have taken effect: \
+        "E2165 node {node} got {what}, but its answer did not arrive; the request may have taken effect: \
          look at the result before you repeat it"
     )]
     NoAnswer { node: NodeId, what: &'static str },
@@ -443,7 +447,7 @@ impl BrokerError {
     }
 
     pub(crate) fn unexpected(outcome: &Outcome) -> Self {
-        Self::Unexpected { outcome: format!("{outcome:?}") }
+        Self::Unexpected { outcome: outcome.to_string() }
     }
 
     /// The error for another outcome than the expected one: its refusal, or else a bug.
@@ -464,7 +468,7 @@ impl BrokerError {
             Refusal::TooManyKeys { kept } => Self::TooManyKeys { log, kept: *kept },
             Refusal::OtherPartitions { .. } => Self::UnknownLog { log, reason: refusal.to_string() },
             Refusal::LogUnknown { .. } | Refusal::OwnerMissing { .. } => {
-                not_ready!("log {log}")
+                not_ready!("{log:#}")
             }
             Refusal::LogClosed { .. } => {
                 Self::UnknownLog { log, reason: "its channel was deleted".to_owned() }
@@ -506,7 +510,7 @@ impl BrokerError {
                 Self::WrongTag { log, offset, key }
             }
             ReadError::Reopened { .. } => {
-                not_ready!("log {log}, which was just opened again,")
+                not_ready!("{log:#}, which was just opened again,")
             }
             ReadError::InsideBatch { batch, .. } => {
                 invalid_request!("the offset lies inside a batch: use {} or {}", batch.start, batch.end)
@@ -514,7 +518,7 @@ impl BrokerError {
             // The channel was deleted, or the replica has moved to another node. The catalogue tells
             // which when the client retries.
             ReadError::Removed { .. } => {
-                not_ready!("log {log}, which was just removed from this node,")
+                not_ready!("{log:#}, which was just removed from this node,")
             }
             // The engine may add more kinds of errors. Each has its own text.
             error @ (ReadError::Io { .. } | _) => Self::ReadFailed { log, reason: error.to_string() },
@@ -531,13 +535,13 @@ impl BrokerError {
 impl From<&Refusal> for BrokerError {
     fn from(refusal: &Refusal) -> Self {
         if let Refusal::ApplyVersionTooLow { group, .. } = refusal {
-            return not_ready!("group {group}");
+            return not_ready!("raft group {group}");
         }
         if let Refusal::LogMoved { group, .. } = *refusal {
             return ProposeError::NoLeader { group }.into();
         }
         if let Refusal::StaleKey { log } = refusal {
-            return not_ready!("the new key of log {log}");
+            return not_ready!("the new key of {log:#}");
         }
         if matches!(refusal, Refusal::Keys { reason: KeyRefusal::PlainPassword }) {
             return not_ready!("the key for passwords");
@@ -556,7 +560,9 @@ impl From<&Refusal> for BrokerError {
 impl From<KeysError> for BrokerError {
     fn from(error: KeysError) -> Self {
         let (code, retry) = match &error {
-            KeysError::NotReady { generation } => return not_ready!("the key of generation {generation}"),
+            KeysError::NotReady { generation } => {
+                return not_ready!("the key of channel generation {generation}");
+            }
             KeysError::Propose(error) => return (*error).into(),
             // An operator must learn at once which node is missing.
             KeysError::NoAnswer { .. } | KeysError::Unfinished { .. } => (ErrorCode::NotReady, Retry::Never),

@@ -1,13 +1,19 @@
-//! Fair shares: what all clients of a node use together, no principal can use up.
+//! All clients of a node share its connections, memory and threads, and one principal must not use them up.
+//! This module gives each principal a fair share.
 //!
-//! - A [`Budget`] is an amount: connections, memory, groups, partitions. **A principal gets at most three quarters of what
-//!   the others leave.** So a lone tenant can use most of a budget, and something is left however many are at their limit.
-//!   The rule is the dynamic threshold of shared switch buffers (Choudhury and Hahne, 1998).
-//! - A [`FairSemaphore`] hands out threads for expensive work. Principals take turns, however many requests each has waiting.
-//! - [`Budgets`] lists the budgets and other limits of a node, so the verdict needs to know none of their owners.
+//! - A [`Budget`] is an amount, such as connections, memory, consumer groups or partitions. **A principal
+//!   gets at most three quarters of what the others leave.** For example, a lone tenant can take 75 of 100
+//!   connections, and the next tenant about 19 of the other 25. So something is left, however many principals
+//!   are at their limit. The rule is the dynamic threshold of shared switch buffers (Choudhury and Hahne,
+//!   1998).
+//! - A [`FairSemaphore`] hands out threads for expensive work. Principals take turns, however many waiting
+//!   requests each has.
+//! - [`Budgets`] lists the budgets and other limits of a node. So the *verdict*, which sums up the health of
+//!   the cluster, need not know the features that own them.
 //!
-//! Administrators have no share, but what they hold counts for the others, except appends. The health verdict names a principal that has
-//! asked for more than its share within the last minute.
+//! Administrators are not limited to a share. What they hold still counts against the other principals,
+//! except for appends. The health verdict names a principal that has asked for more than its share within the
+//! last minute.
 //!
 //! Not here: the memory for requests, which waiting clients get by fair queuing (`tidelog-server`).
 
@@ -16,12 +22,11 @@ mod semaphore;
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidelog_node::runtime::Clock;
 
-use crate::mutex::Mutex;
-
-pub(crate) use budget::Stored;
-pub use budget::{Budget, InUse, Share};
+pub(crate) use budget::StoredAmount;
+pub use budget::{Budget, LimitUsage, Share};
 pub(crate) use semaphore::{FairPermit, FairSemaphore};
 
 /// A limit of this node.
@@ -29,7 +34,7 @@ pub(crate) struct Limit {
     /// What is counted, in the plural.
     pub(crate) what: String,
     /// Returns how much is in use, if that is worth a report.
-    pub(crate) read: Box<dyn Fn() -> Option<InUse> + Send + Sync>,
+    pub(crate) read: Box<dyn Fn() -> Option<LimitUsage> + Send + Sync>,
     /// How a person frees some of it.
     pub(crate) task: &'static str,
 }

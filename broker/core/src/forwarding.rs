@@ -1,16 +1,20 @@
-//! Takes a request to the node that must answer it, so that one node can serve the whole cluster.
+//! A client may ask any node, but often only a leader or a coordinator can answer. So this module forwards a
+//! request to the right node.
 //!
-//! 1. This node tries the request itself.
-//! 2. If the error names a leader, the request goes there over the connection between the nodes. If it names
-//!    none, the next connected member gets it, because that one may have a replica.
-//! 3. The receiver answers with the permissions of the client. It trusts the sender about who that is, as it
-//!    trusts every member with the raft log. It checks the client's certificate against its own revocations.
-//!    The client's roles and address go along.
+//! 1. This node first tries the request itself.
+//! 2. If the error names a leader, this node sends the request there, over the connection between the nodes.
+//!    If the error names no leader, the next connected member gets the request, because that member may have
+//!    a replica.
+//! 3. The receiver answers with the permissions of the client, and gets the client's roles and address. It
+//!    trusts the sender about the client's identity, as it trusts every member with the raft log. It checks
+//!    the client's certificate against its own list of revocations.
 //!
 //! A request is sent again only if the error says that nothing was done. So no change happens twice.
 //!
-//! The node's own questions, such as the confirmation of its catalogue, share the RPCs to a peer with these
-//! requests. So only a few of them are open at a time, and principals take turns.
+//! Forwarded requests share the RPCs to a peer with the node's own questions, such as the check that its
+//! metadata is current. So only a few forwarded requests of clients are open at a time, and principals take
+//! turns. Some requests between nodes, such as health reports and the parts of a search, do not wait for these
+//! turns.
 //!
 //! Not here: which feature answers a request (`crate::requests`). Features call this module, so it knows none of them.
 
@@ -24,12 +28,12 @@ use futures_util::future::join_all;
 use tidelog_consensus::transport::TransportError;
 use tidelog_messages::access::Attributes;
 use tidelog_messages::protocol::{
-    Answer, Cluster, ErrorCode, ErrorReply, Forwarded, PendingAnswer, QueueRequest, Request, Retry,
+    Answer, Cluster, ErrorCode, ErrorReply, ForwardedRequest, PendingAnswer, QueueRequest, Request, Retry,
 };
 use tidelog_wire::ids::NodeId;
 
 use crate::context::Context;
-use crate::effects::Later;
+use crate::effects::BoxedFuture;
 use crate::error::{BrokerError, not_ready};
 use crate::fairness::FairSemaphore;
 
@@ -47,34 +51,34 @@ pub(crate) const RETRIES_MAX: Duration = Duration::from_secs(3);
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
 /// Answers requests on this node.
-pub(crate) trait Local: Send + Sync {
+pub(crate) trait LocalHandler: Send + Sync {
     /// Answers `request` with the permissions of the caller of `context`.
     fn answer(
         self: Arc<Self>,
         context: Arc<Context>,
         request: Request,
         payload: Bytes,
-    ) -> Later<Result<Answer, BrokerError>>;
+    ) -> BoxedFuture<Result<Answer, BrokerError>>;
 }
 
 /// Forwards the requests of one caller.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Forwarder<'a> {
     context: &'a Arc<Context>,
-    shared: &'a Shared,
+    shared: &'a ForwardingState,
 }
 
-/// What all callers share. As a [`Cluster`], it has the permissions of the node itself.
+/// The state of forwarding on this node, which all callers share. As a [`Cluster`], it has the permissions of the node itself.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct ForwardingState {
     own: Arc<Context>,
-    local: Weak<dyn Local>,
+    local: Weak<dyn LocalHandler>,
     /// Turns for requests to other nodes.
     turns: FairSemaphore,
 }
 
-impl Shared {
-    pub(crate) fn new(own: &Arc<Context>, local: Weak<dyn Local>) -> Self {
+impl ForwardingState {
+    pub(crate) fn new(own: &Arc<Context>, local: Weak<dyn LocalHandler>) -> Self {
         Self { own: Arc::clone(own), local, turns: FairSemaphore::with_share(OPEN_MAX, OWN_OPEN_MAX) }
     }
 
@@ -88,7 +92,7 @@ impl Shared {
     }
 }
 
-impl Cluster for Shared {
+impl Cluster for ForwardingState {
     type Error = ErrorReply;
 
     fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_, ErrorReply> {
@@ -184,10 +188,10 @@ impl Forwarder<'_> {
         }
 
         let unanswered = match request.has_side_effects() {
-            true => BrokerError::NoAnswer { node, what: request.name() }.reply(),
+            true => BrokerError::NoAnswer { node, what: request.description() }.reply(),
             false => not_reached(node),
         };
-        let forwarded = Forwarded {
+        let forwarded = ForwardedRequest {
             principal: self.context.principal.clone(),
             certificate: self.context.certificate,
             request,
@@ -203,7 +207,7 @@ impl Forwarder<'_> {
         let bytes = forwarded.encode().map_err(|error| invalid(error.to_string()))?;
         match self.context.open().map_err(|error| error.reply())?.ask_broker(node, bytes).await {
             Ok(answer) if answer.is_empty() => Err(not_reached(node)),
-            Ok(answer) => Forwarded::decode_answer(&answer).unwrap_or(Err(unanswered)),
+            Ok(answer) => ForwardedRequest::decode_answer(&answer).unwrap_or(Err(unanswered)),
             // The request was not sent, or the receiver refused it unread.
             Err(
                 TransportError::NotConnected { .. }

@@ -1,4 +1,6 @@
-//! Consumer groups: members share the partitions of topics, and commit how far they have read.
+//! Kafka consumers share the partitions of topics, and must continue where they stopped after a restart. A
+//! *consumer group* provides both: it assigns partitions to its members, and stores the offsets that they
+//! commit.
 //!
 //! ```text
 //! ConsumerGroups --> Coordinator --> Shard --> Group        members and their sessions, in memory
@@ -6,35 +8,42 @@
 //!                         '--> coordinator group            offsets, members and assignments, replicated
 //! ```
 //!
-//! 1. The catalogue names one raft group for each consumer group: its *coordinator group*. The leader of
-//!    that raft group coordinates the members.
-//! 2. A rebalance replicates its result, and a heartbeat that changes nothing replicates nothing. A member gets
-//!    an answer only when everything in it is durable. So the next leader continues with the same members
-//!    and assignments, and a failover causes no rebalance.
-//! 3. A commit is one raft entry, however many partitions it has. A commit that changes nothing costs no
-//!    entry: most clients repeat one every 5 s. Each commit first confirms the catalogue with one read of the meta group.
+//! 1. The catalogue (the cluster's replicated metadata) names one raft group for each consumer group: its
+//!    *coordinator group*. The leader of that raft group coordinates the members.
+//! 2. A rebalance replicates its result. A heartbeat that changes nothing replicates nothing. A member gets
+//!    an answer only when everything in the answer is durable. So the next leader continues with the same
+//!    members and assignments, and a failover causes no rebalance.
+//! 3. A commit is one raft entry for all its partitions, unless they exceed the limit of an entry. A commit
+//!    that changes nothing costs no entry, which matters because most clients repeat their commit every 5 s.
+//!    Each commit first makes sure that this node's catalogue is current, so that it stores no offset for a
+//!    deleted topic.
 //!
-//! Offsets belong to a generation of the topic. If the topic is created again, a commit for the
-//! earlier generation reads as the first offset of the new log, so the group skips no record.
+//! Offsets belong to a *generation* of the topic, a number that changes when the topic is deleted and created
+//! again. If the topic is created again, a commit for the earlier generation reads as the first offset of the
+//! new log. So the consumer group skips no record.
 //!
-//! Both group protocols are Kafka's, so requests, answers and error codes are those of
-//! [`tidelog_messages::kafka`]. The differences between their versions belong to the front-end.
+//! Both group protocols are Kafka's: the classic protocol, and the consumer protocol of [KIP-848]. So
+//! requests, answers and error codes are the types of [`tidelog_messages::kafka`]. The front-end handles the
+//! differences between their versions.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `requests` | the entry for clients: permissions, and where a group is |
-//! | `members`, `heartbeats`, `offsets`, `administration`, `tools` | the requests |
+//! | `requests` | checks permissions, and finds the coordinator of a consumer group |
+//! | `members`, `heartbeats` | the requests of members, in the classic protocol and in the consumer protocol |
+//! | `offsets`, `administration`, `tools` | commits and fetches offsets; the requests of Kafka's admin tools and of `tidelog group` |
 //! | `copies` | the offsets that a mirror copies |
-//! | `coordinator` | time, raft, requests that wait, and the share of each principal |
-//! | `shard` | the groups of one raft group, and when their changes are replicated |
-//! | `group` | one group: a state machine without clock, sockets and tasks |
+//! | `coordinator` | runs the timers, proposes changes, delivers answers, and limits what one principal may store |
+//! | `shard` | the consumer groups of one raft group, and when their changes are replicated |
+//! | `group` | one consumer group: a state machine without clock, sockets and tasks |
 //! | `classic`, `state`, `member` | a group whose members assign the partitions |
 //! | `consumer` | a group whose coordinator assigns the partitions |
-//! | `stored` | what both types replicate |
+//! | `stored` | how both types of consumer group replicate their members |
 //! | `patterns` | which topics a regular expression selects |
 //! | `positions` | which log a committed offset belongs to |
 //! | `progress` | how far each group has read, for its lag |
 //! | `messages`, `subscriptions` | what members send |
+//!
+//! [KIP-848]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-848%3A+The+Next+Generation+of+the+Consumer+Rebalance+Protocol
 
 mod administration;
 mod classic;
@@ -75,27 +84,27 @@ pub use patterns::compile_pattern;
 
 /// The consumer groups, for one client.
 ///
-/// Only the [coordinator](ConsumerGroups::coordinator_of) of a group answers its requests. Other nodes answer
-/// `NOT_COORDINATOR`. Joins and syncs wait for other members, up to the longest rebalance timeout. The
-/// caller may drop these futures. All of them end at once after [`Context::begin_stop`].
+/// Only the [coordinator](ConsumerGroups::coordinator_of) of a consumer group answers its requests. Other
+/// nodes answer `NOT_COORDINATOR`. Joins and syncs wait for other members, up to the longest rebalance
+/// timeout. The caller may drop these futures. All of them end at once after [`Context::begin_stop`].
 #[derive(Clone, Copy, Debug)]
 pub struct ConsumerGroups<'a> {
     context: &'a Arc<Context>,
-    shared: &'a Shared,
+    shared: &'a ConsumerGroupsState,
 }
 
-/// What all callers share.
+/// The state of consumer groups on this node, which all callers share.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    transactions: Arc<transactions::Shared>,
+pub(crate) struct ConsumerGroupsState {
+    transactions: Arc<transactions::TransactionsState>,
     coordinator: OnceLock<Arc<Coordinator>>,
     budgets: GroupBudgets,
     /// For the events of Kafka clients that move offsets back.
     rewinds: Throttle,
 }
 
-impl Shared {
-    pub(crate) fn new(budgets: GroupBudgets, transactions: &Arc<transactions::Shared>) -> Self {
+impl ConsumerGroupsState {
+    pub(crate) fn new(budgets: GroupBudgets, transactions: &Arc<transactions::TransactionsState>) -> Self {
         Self {
             transactions: Arc::clone(transactions),
             coordinator: OnceLock::new(),

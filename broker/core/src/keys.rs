@@ -1,12 +1,16 @@
-//! The keys of encryption at rest, as operators see and change them.
+//! Operators need to see and change the keys of encryption at rest. The operator gives each node a *master
+//! key*, which wraps the random keys that encrypt the records of channels. The archive (the object store for
+//! backups) has copies of these wrapped keys, in *key files*.
 //!
-//! The keyring of the node checks the members and makes each change. This module adds the permissions and the archive.
-//! A change is complete only if the archive has the new key files. Otherwise an operator would destroy a master key
-//! that a restore still needs.
+//! An operator must never destroy a master key that a restore still needs. So a change of keys is complete only
+//! once the archive, if there is one, has the new key files.
+//!
+//! The keyring of the node checks that the members have the needed master keys, and makes each change. This
+//! module checks the caller's permission, and stores the key files that the archive lacks.
 //!
 //! | file | content |
 //! |---|---|
-//! | `status` | what needs which master key, and what is still plain |
+//! | `status` | what needs which master key, and what is not encrypted yet |
 //!
 //! Not here: encrypting and decrypting (`crate::records`), and the order of requests (`tidelog-operations`).
 
@@ -15,6 +19,7 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_engine::encryption::{KeyError, MasterKeys};
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{EventKind, KeyAnswer, KeyProblems, KeyRequest, typed};
@@ -30,7 +35,6 @@ use tidelog_wire::lengths::wide;
 use crate::context::Context;
 use crate::error::{BrokerError, invalid_request};
 use crate::forwarding;
-use crate::mutex::Mutex;
 use crate::records;
 
 /// How long a node waits for what the others say about their keys.
@@ -42,22 +46,25 @@ const LOGS_MAX: usize = 100;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Keys<'a> {
     context: &'a Arc<Context>,
-    shared: &'a Shared,
+    shared: &'a KeysState,
 }
 
-/// What all callers share.
+/// The state of the keys of encryption on this node, which all callers share.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    forwarding: Arc<forwarding::Shared>,
-    records: Arc<records::Shared>,
+pub(crate) struct KeysState {
+    forwarding: Arc<forwarding::ForwardingState>,
+    records: Arc<records::RecordsState>,
     reload_error: Mutex<Option<String>>,
     /// The revision of an unfinished change, the first channel that it waits for, and since when.
     awaited: Mutex<Option<((u64, Generation), Duration)>>,
     inventory: tokio::sync::Mutex<Option<status::Inventory>>,
 }
 
-impl Shared {
-    pub(crate) fn new(forwarding: &Arc<forwarding::Shared>, records: &Arc<records::Shared>) -> Self {
+impl KeysState {
+    pub(crate) fn new(
+        forwarding: &Arc<forwarding::ForwardingState>,
+        records: &Arc<records::RecordsState>,
+    ) -> Self {
         let reload_error = Default::default();
         let awaited = Default::default();
         let inventory = Default::default();

@@ -1,27 +1,29 @@
-//! The broker: the API of a node that all front-ends share. It answers in channels, offsets and
-//! errors.
+//! Each protocol needs the same operations, limits and permission checks. The broker provides them once: it
+//! is the API of a node that all front-ends share. It answers in channels, offsets and errors.
 //!
-//! The broker calls consensus through the node's own handle ([`NodeHandle`]). It checks limits,
-//! validates a batch once, finds the group that carries a log, and waits for what a client waits
-//! for. A front-end gets a broker only from a session of `tidelog-server`.
+//! The broker calls consensus through the node's own handle ([`NodeHandle`]). It checks limits, validates a
+//! batch once, finds the raft group that stores a log, and waits for the result that the client wants. A
+//! front-end gets a broker only from a session of `tidelog-server`.
 //!
 //! The broker exists before consensus has started, so that operators can watch a recovery. Until
 //! [`Broker::attach`] it answers [`BrokerError::NotReady`]. After [`Context::begin_stop`] it takes
 //! no new work, and waiting fetches end at once.
 //!
-//! Each connection calls a [`Broker`] of its own ([`Broker::serve_as`]). That is only a [`Context`], which
-//! says who calls, and the way to the features of the node. A feature with state has two types:
+//! Each connection calls its own [`Broker`] ([`Broker::serve_as`]). A broker has only a [`Context`], which
+//! says who calls, and a reference to the features of the node. A feature with state has two types:
 //!
-//! - Its `Shared` exists once. It has the state of the feature, and the features that it uses.
-//! - A type such as [`Records`] has the methods. It is two references: to that state, and to the caller's context.
+//! - A type such as `RecordsState` exists once in a node. It has the state of the feature, and the features
+//!   that it uses.
+//! - A type such as [`Records`] has the methods. It is two references: to that state, and to the caller's
+//!   context.
 //!
-//! A module uses only those in the rows below it. `cargo xtask tidy` checks that.
+//! A module uses only the modules in the rows below it. `cargo xtask tidy` checks that.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `requests` | passes each request of the native protocol to its feature |
-//! | `monitoring` | the health verdict, usage, events, the audit log, the page for Prometheus |
-//! | `settings` | cluster settings: their trial, and their effect on this node |
+//! | `monitoring` | the health of the cluster, usage, events, the audit log, the page for Prometheus |
+//! | `settings` | settings for all nodes: lets the running nodes check a new value, and applies it on this node |
 //! | `keys` | enables encryption at rest; rotates, shows and retires its master keys |
 //! | `mirrors` | passes requests to the service that copies other clusters |
 //! | `cluster` | nodes, distribution of replicas and leaders, readiness |
@@ -34,9 +36,9 @@
 //! | `forwarding` | takes a request to the node that must answer it |
 //! | `context` | the node, its clock and limits, the caller and its permissions |
 //! | `fairness` | the part of a common budget that one principal may use |
-//! | `place` | which group carries a log; the read barrier of a group |
+//! | `place` | which raft group stores a log; waits until a replica has all committed entries |
 //! | `counts`, `limits`, `error` | counters; [`Limits`]; [`BrokerError`] |
-//! | `effects`, `mutex` | time, threads and random numbers; a mutex without poisoning |
+//! | `effects` | time, threads and random numbers |
 //!
 //! Not here: protocols (the crates in `frontends/`).
 #![expect(
@@ -62,7 +64,6 @@ mod keys;
 mod limits;
 mod mirrors;
 mod monitoring;
-mod mutex;
 mod place;
 mod queues;
 mod records;
@@ -94,8 +95,8 @@ pub use tidelog_state::transactions::TransactionRefusal;
 use tidelog_wire::ids::{CertificateId, NodeId};
 
 pub use access::Access;
-pub use access::authentication::{Hashing, LoginKeys, Users};
-pub use access::quotas::{Admitted, Meter};
+pub use access::authentication::{LoginKeys, PasswordHasher, Users};
+pub use access::quotas::{Meter, QuotaPermit};
 pub use access::tokens::Tokens;
 pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
@@ -107,9 +108,9 @@ pub use cluster::views::ClusterView;
 pub use context::Context;
 pub use context::connections::ListedConnection;
 pub use counts::FrontEndCounts;
-pub use effects::{Effects, Later, NoResult, Random, SystemRandom};
+pub use effects::{BoxedFuture, Effects, NoResult, Random, SystemRandom};
 pub use error::BrokerError;
-pub use fairness::{Budget, InUse, Share};
+pub use fairness::{Budget, LimitUsage, Share};
 pub use groups::{ClientInfo, ConsumerGroups, JoinOptions, compile_pattern};
 pub use limits::memory::MemoryLimit;
 pub use limits::{DELAYED_CACHED, GroupSettings, Limits};
@@ -121,20 +122,20 @@ pub use queues::{
     Worker,
 };
 pub use records::Records;
-pub use records::batches::Checked;
+pub use records::batches::CheckedBatch;
 pub use records::channel_appends::{
     APPENDED_RECORDS_MAX, AppendedRecords, ChannelAppend, NewHeader, NewRecord,
 };
-pub use records::fetch::{FetchLimits, Fetched, LogFetch, NoBudget, ResponseBudget};
+pub use records::fetch::{FetchLimits, FetchedBatches, LogFetch, NoBudget, ResponseBudget};
 pub use records::offsets::{FoundOffset, OffsetQuery};
-pub use records::pipeline::{InTransaction, PartitionBatch, ProducePipeline, Produced};
-pub use records::produce::Acknowledged;
+pub use records::pipeline::{PartitionBatch, ProduceOutcome, ProducePipeline, TransactionContext};
+pub use records::produce::AcknowledgedBatch;
 pub use records::schemas::{Decoded, Decoder, RecordPart, Schemas};
 pub use records::sizes::LogSize;
 #[cfg(feature = "traces")]
 pub use records::traces::AppendTrace;
 pub use records::watch::LogWatch;
-pub use records::zone_reads::{ReadFrom, Source, ZoneReads};
+pub use records::zone_reads::{FetchPosition, Source, ZoneReads};
 pub use settings::{LocalSettings, Section};
 pub use tidelog_messages::protocol::{Condition, Isolation};
 pub use transactions::{ProducerInfo, Protocol, TransactionSession, Transactions};
@@ -149,18 +150,18 @@ pub struct Broker {
 struct Features {
     /// The context of the node itself.
     own: Arc<Context>,
-    forwarding: Arc<forwarding::Shared>,
-    access: Arc<access::Shared>,
-    channels: Arc<channels::Shared>,
-    transactions: Arc<transactions::Shared>,
-    records: Arc<records::Shared>,
+    forwarding: Arc<forwarding::ForwardingState>,
+    access: Arc<access::AccessState>,
+    channels: Arc<channels::ChannelsState>,
+    transactions: Arc<transactions::TransactionsState>,
+    records: Arc<records::RecordsState>,
     audit: Arc<monitoring::audit::Writer>,
-    groups: Arc<groups::Shared>,
-    queues: Arc<queues::Shared>,
-    mirrors: Arc<mirrors::Shared>,
-    keys: keys::Shared,
-    settings: Arc<settings::Shared>,
-    monitoring: Arc<monitoring::Shared>,
+    groups: Arc<groups::ConsumerGroupsState>,
+    queues: Arc<queues::WorkQueuesState>,
+    mirrors: Arc<mirrors::MirrorsState>,
+    keys: keys::KeysState,
+    settings: Arc<settings::SettingsState>,
+    monitoring: Arc<monitoring::MonitoringState>,
 }
 
 impl Features {
@@ -172,29 +173,30 @@ impl Features {
         let members = queues::members::Members::new(budgets);
         let of_appends = records::budget::AppendBudgets::new(budgets, memory.append_bytes());
         let of_ids = transactions::budget::of_ids(budgets);
-        let channels = Arc::new(channels::Shared::new(budgets));
+        let channels = Arc::new(channels::ChannelsState::new(budgets));
         let of_groups = groups::coordinator::budget::GroupBudgets::new(budgets);
-        let transactions = Arc::new(transactions::Shared::new(of_ids, budgets));
+        let transactions = Arc::new(transactions::TransactionsState::new(of_ids, budgets));
 
-        let forwarding = Arc::new(forwarding::Shared::new(&own, local));
-        let access = Arc::new(access::Shared::new(&forwarding));
-        let records = Arc::new(records::Shared::new(&own, of_appends, &forwarding, &channels, &transactions));
+        let forwarding = Arc::new(forwarding::ForwardingState::new(&own, local));
+        let access = Arc::new(access::AccessState::new(&forwarding));
+        let records =
+            Arc::new(records::RecordsState::new(&own, of_appends, &forwarding, &channels, &transactions));
         let audit = Arc::new(monitoring::audit::Writer::new(&own, &records));
-        let groups = Arc::new(groups::Shared::new(of_groups, &transactions));
-        let queues = Arc::new(queues::Shared {
+        let groups = Arc::new(groups::ConsumerGroupsState::new(of_groups, &transactions));
+        let queues = Arc::new(queues::WorkQueuesState {
             channels: Arc::clone(&channels),
             records: Arc::clone(&records),
             groups: Arc::clone(&groups),
             own: Arc::clone(&own),
-            cluster: Arc::<forwarding::Shared>::clone(&forwarding),
+            cluster: Arc::<forwarding::ForwardingState>::clone(&forwarding),
             table,
             members,
         });
 
-        let mirrors = Arc::new(mirrors::Shared::default());
-        let keys = keys::Shared::new(&forwarding, &records);
-        let settings = Arc::new(settings::Shared::new(&own, &forwarding));
-        let monitoring = Arc::new(monitoring::Shared {
+        let mirrors = Arc::new(mirrors::MirrorsState::default());
+        let keys = keys::KeysState::new(&forwarding, &records);
+        let settings = Arc::new(settings::SettingsState::new(&own, &forwarding));
+        let monitoring = Arc::new(monitoring::MonitoringState {
             settings: Arc::clone(&settings),
             forwarding: Arc::clone(&forwarding),
             access: Arc::clone(&access),

@@ -1,6 +1,8 @@
-//! The limits that the configuration of a node sets.
+//! Nodes differ in size and purpose, so operators can configure some limits. This module holds the limits
+//! that the broker is given at its start. A server takes most of them from its configuration or from the size
+//! of its memory. Some are the same on every server, such as all [`GroupSettings`] except `offsets_kept`.
 //!
-//! Not here: fixed limits, which are constants beside the code that checks them.
+//! Not here: limits that the broker's caller cannot choose. They are constants beside the code that checks them.
 
 pub(crate) mod memory;
 
@@ -42,7 +44,7 @@ pub struct Limits {
 /// How the node treats consumer groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupSettings {
-    /// A new group waits this long for more members before its first rebalance.
+    /// A new consumer group waits this long for more members before its first rebalance.
     pub initial_delay: Duration,
     /// Members of a group with `group.protocol=consumer` are removed if they are silent for this long.
     pub session: Duration,

@@ -1,7 +1,10 @@
-//! The way from the broker to the mirrors of its node.
+//! A *mirror* keeps read-only copies of the topics of another cluster. Requests about mirrors arrive at the
+//! broker, but the mirror service is a client of the broker and lives in a higher crate. So the broker knows
+//! the service only as a trait.
 //!
-//! The broker checks the permission for a request, and passes it on. It knows no source. The service is a client of the
-//! node's own broker, so the broker keeps only a weak reference to it.
+//! The broker checks the permission for a request, and passes the request on. It knows no source cluster. The
+//! service holds the node's broker, so the broker keeps only a weak reference to the service, which avoids a
+//! cycle.
 //!
 //! Not here: everything that a mirror does (`tidelog-mirror`).
 
@@ -12,7 +15,7 @@ use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{ErrorReply, MirrorAnswer, MirrorRequest};
 
 use crate::context::Context;
-use crate::effects::Later;
+use crate::effects::BoxedFuture;
 use crate::error::{BrokerError, not_ready};
 
 /// The mirrors of one node.
@@ -22,16 +25,16 @@ pub trait MirrorService: fmt::Debug + Send + Sync {
         self: Arc<Self>,
         caller: Arc<Context>,
         request: MirrorRequest,
-    ) -> Later<Result<MirrorAnswer, ErrorReply>>;
+    ) -> BoxedFuture<Result<MirrorAnswer, ErrorReply>>;
 }
 
-/// What all callers share.
+/// The state of mirrors on this node, which all callers share.
 #[derive(Debug, Default)]
-pub(crate) struct Shared {
+pub(crate) struct MirrorsState {
     service: OnceLock<Weak<dyn MirrorService>>,
 }
 
-impl Shared {
+impl MirrorsState {
     pub(crate) fn attach(&self, service: Weak<dyn MirrorService>) {
         self.service.get_or_init(|| service);
     }

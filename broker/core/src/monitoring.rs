@@ -1,10 +1,12 @@
-//! Monitoring: what operators learn about the cluster. It reads all other features, and none of them knows it.
+//! Operators need to know whether the cluster is healthy, how it is used, and what has happened. This feature
+//! tells them. It reads all other features, and no other feature knows it.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `health` | the health verdict |
+//! | `health` | the *verdict*: the health of the cluster in one word, with the problems that cause it |
+//! | `audit` | writes the audit log |
 //! | `usage` | sizes, rates and lags |
-//! | `events` | the list of events; acknowledging losses |
+//! | `events` | lists what has happened in the cluster; lets an operator acknowledge a loss of records |
 //! | `metrics_page` | the page for Prometheus |
 
 pub(crate) mod audit;
@@ -32,27 +34,27 @@ pub(crate) use usage::Usage;
 #[derive(Clone, Copy, Debug)]
 pub struct Monitoring<'a> {
     context: &'a Arc<Context>,
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<MonitoringState>,
 }
 
-/// What all callers share.
+/// The state of monitoring on this node, which all callers share.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) forwarding: Arc<forwarding::Shared>,
-    pub(crate) access: Arc<access::Shared>,
-    pub(crate) channels: Arc<channels::Shared>,
-    pub(crate) transactions: Arc<transactions::Shared>,
-    pub(crate) records: Arc<records::Shared>,
-    pub(crate) groups: Arc<groups::Shared>,
-    pub(crate) queues: Arc<queues::Shared>,
-    pub(crate) settings: Arc<settings::Shared>,
+pub(crate) struct MonitoringState {
+    pub(crate) forwarding: Arc<forwarding::ForwardingState>,
+    pub(crate) access: Arc<access::AccessState>,
+    pub(crate) channels: Arc<channels::ChannelsState>,
+    pub(crate) transactions: Arc<transactions::TransactionsState>,
+    pub(crate) records: Arc<records::RecordsState>,
+    pub(crate) groups: Arc<groups::ConsumerGroupsState>,
+    pub(crate) queues: Arc<queues::WorkQueuesState>,
+    pub(crate) settings: Arc<settings::SettingsState>,
     /// The context of the node itself, for results that all clients share.
     pub(crate) own: Arc<Context>,
     pub(crate) health: Monitor,
     pub(crate) usage: Usage,
 }
 
-impl Shared {
+impl MonitoringState {
     pub(crate) const fn serve<'a>(self: &'a Arc<Self>, context: &'a Arc<Context>) -> Monitoring<'a> {
         Monitoring { context, shared: self }
     }

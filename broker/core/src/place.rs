@@ -1,13 +1,17 @@
-//! Which group carries a log, as far as this node has applied the catalogue.
+//! A request must reach the raft group that stores its log, but this node's copy of the *catalogue*, the
+//! replicated metadata of the cluster, may be old. Also, a *split* may give the log to a new raft group. This
+//! module finds the raft group as far as this node knows it.
 //!
-//! Other nodes may be ahead. A channel that they already use may still be in creation here, or
-//! unknown. So a log of a channel in creation is left to its group, which knows whether the log is
-//! open.
+//! Other nodes may be ahead. A channel that they already use may still be in creation here, or unknown. So
+//! for a channel in creation, this module leaves the decision to the raft group, which knows whether the log
+//! is open.
 //!
-//! A split gives a log to a group with a higher id. The catalogue and the replicas of a node learn that in any order, so:
-//! 1. A request goes to the newest group that either of them knows ([`current_group`]).
-//! 2. A read checks after its barrier that the group still has the log ([`log_barrier`]). Apply does the same for a command.
-//! 3. For a client, a log that has left is one without a leader.
+//! A split gives a log to a raft group with a higher id. The catalogue and the replicas of a node learn of
+//! the split in any order, so:
+//! 1. A request goes to the newest raft group that the catalogue or a replica knows ([`current_group`]).
+//! 2. A read waits until this node has applied all that the raft group had committed. It then checks that the
+//!    raft group still has the log ([`log_barrier`]). A command gets the same check when it is applied.
+//! 3. To a client, a log that has left its raft group looks like a log without a leader, so the client retries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +25,7 @@ use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId};
 
 use crate::error::{BrokerError, not_ready};
 
-/// The group that carries `log` in this catalogue. To serve a request, use [`current_group`].
+/// The raft group that carries `log` in this catalogue. To serve a request, use [`current_group`].
 ///
 /// # Errors
 /// - [`BrokerError::NotReady`]: the channel may be newer than everything that this node has
@@ -44,7 +48,7 @@ pub(crate) fn group_of(catalogue: &Catalogue, log: LogId) -> Result<GroupId, Bro
     }
 }
 
-/// The group that carries `log`, after the splits that only the replicas of this node know.
+/// The raft group that carries `log`, after the splits that only the replicas of this node know.
 pub fn current_group(handle: &NodeHandle, catalogue: &Catalogue, log: LogId) -> Result<GroupId, BrokerError> {
     Ok(handle.readers().after_splits(group_of(catalogue, log)?, log))
 }
@@ -104,7 +108,7 @@ pub(crate) fn check_writable(catalogue: &Catalogue, generation: Generation) -> R
 /// The error for a log whose channel the catalogue does not have.
 pub(crate) fn unknown(catalogue: &Catalogue, log: LogId) -> BrokerError {
     if log.generation.get() > 0 && !catalogue.was_minted(log.generation) {
-        return not_ready!("log {log}, which this node does not know yet,");
+        return not_ready!("{log:#}, which this node does not know yet,");
     }
     match catalogue.successor(log.generation) {
         Some(current) => BrokerError::GenerationMismatch { asked: log.generation, current },

@@ -1,4 +1,6 @@
-//! Work queues: workers lock single records, and acknowledge each. `docs/applications/queues.md` has the design and the guarantees.
+//! A consumer group gives each partition to one consumer, so one slow job blocks all jobs behind it. In a
+//! work queue, any number of workers lock single records, and acknowledge each record. Kafka calls this share
+//! groups ([KIP-932]). `docs/applications/queues.md` has the design and the guarantees.
 //!
 //! ```text
 //! WorkQueues --> takes --> leader of one queue --> pending state    one round of decisions, in memory
@@ -6,33 +8,41 @@
 //!                             '--> raft group of the log           one entry for each round
 //! ```
 //!
-//! 1. A *share group* subscribes to channel names. It has one *queue* for each of their logs, stored with that log.
-//! 2. The log's leader runs one task for each queue in use. The task takes all requests that wait, decides them on its
-//!    copy of the queue, and proposes the difference as one entry.
-//! 3. It answers only after that entry is applied. Apply refuses an entry that was decided for another state. So an
-//!    acknowledgement is durable when it is confirmed, and a deposed leader delivers nothing.
+//! 1. A *share group* subscribes to channel names. It has one *queue* for each log of these channels, which
+//!    is stored with that log.
+//! 2. The log's leader runs one task for each queue in use. In each *round*, the task takes all waiting
+//!    requests, decides them on its copy of the queue, and proposes the difference as one raft entry.
+//! 3. The task answers only after that entry is applied. The replicas refuse an entry that was decided for
+//!    another state of the queue. So a confirmed acknowledgement is durable, and a deposed leader delivers
+//!    nothing.
 //!
-//! Only timers, sessions, reservations, members and caches are in memory.
+//! The state of each queue and the settings of each share group are replicated. Timers, caches, the sessions
+//! of Kafka clients, the list of members, and the agreements in `workers::reservations` exist only in memory.
+//!
+//! A *take* is a request that locks records. A *dead letter* is the notice of a record that the queue has
+//! given up, such as after too many failures.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `requests` | the entry for clients: permissions, and where a queue is |
+//! | `requests` | checks permissions, and finds the queue of a request |
 //! | `takes`, `workers` | a request for records from many logs; who holds their locks |
 //! | `gateway` | takes and acknowledgements through any node, for clients without a session |
-//! | `workers::reservations` | how the nodes keep a last attempt alone at a client of several of them |
-//! | `groups`, `members`, `settings` | share groups: what operators change; Kafka's heartbeats; their settings |
-//! | `subscriptions` | how queues are opened, and how a coordinator reaches their leaders |
+//! | `workers::reservations` | how the nodes agree that a client with sessions on several nodes gets the last attempt of a record alone |
+//! | `groups`, `members`, `settings` | the requests of operators about share groups; the heartbeats of Kafka clients; the settings of a share group |
+//! | `subscriptions` | opens a queue in each log of a channel, through the leaders of these logs |
 //! | `states` | what operators see of a queue |
-//! | `losses` | the jobs and delayed records that stricter limits would remove |
-//! | `leader`, `jobs`, `table` | the task of one queue; what it gets; the tasks of a node |
-//! | `leader::skipped` | which of the records that a filter has skipped `retention.finished` may remove |
-//! | `pending_state`, `delays`, `keys` | its decisions, without I/O: locks and failures; delayed records; order per key |
-//! | `pages`, `ahead`, `packing` | how it reads records; how it reads delayed ones early; how it packs them for a worker |
-//! | `space` | how much a queue may store beside those of other tenants |
+//! | `losses` | counts the unfinished records that stricter retention limits would remove |
+//! | `leader`, `jobs`, `table` | the task of one queue; the messages to that task; all tasks of a node |
+//! | `leader::skipped` | checks whether retention may remove the records that the filter of a share group has skipped |
+//! | `pending_state`, `delays`, `keys` | the decisions of the task, without I/O: locks and failures; delayed records; order per key |
+//! | `pages`, `ahead`, `packing` | how the task reads records, reads delayed records early, and packs records for a worker |
+//! | `space` | how much a queue may store beside the queues of other principals |
 //! | `letters` | dead letters |
-//! | `timers` | starts the tasks that no client needs, and deletes the queues of deleted groups |
+//! | `timers` | starts the tasks that have work without a client, and deletes the queues of deleted share groups |
 //!
 //! Not here: the replicated state (`tidelog_state::queues`), and Kafka's share sessions (`tidelog-kafka`).
+//!
+//! [KIP-932]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-932%3A+Queues+for+Kafka
 
 mod ahead;
 mod delays;
@@ -70,7 +80,7 @@ use crate::error::BrokerError;
 use crate::groups::ConsumerGroups;
 use crate::records::{self, Records};
 pub use gateway::{LockedJob, QueueGateway};
-pub(crate) use losses::Cut;
+pub(crate) use losses::LogCut;
 use members::Members;
 pub use packing::AcquiredRecords;
 pub use requests::PendingAcknowledgements;
@@ -84,15 +94,15 @@ pub use workers::Worker;
 #[derive(Clone, Copy, Debug)]
 pub struct WorkQueues<'a> {
     context: &'a Arc<Context>,
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<WorkQueuesState>,
 }
 
-/// What all callers share.
+/// The state of work queues on this node, which all callers share.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) channels: Arc<channels::Shared>,
-    pub(crate) records: Arc<records::Shared>,
-    pub(crate) groups: Arc<crate::groups::Shared>,
+pub(crate) struct WorkQueuesState {
+    pub(crate) channels: Arc<channels::ChannelsState>,
+    pub(crate) records: Arc<records::RecordsState>,
+    pub(crate) groups: Arc<crate::groups::ConsumerGroupsState>,
     /// The context of the node itself, for tasks and timers.
     pub(crate) own: Arc<Context>,
     /// Takes requests to the leaders of other logs, with the permissions of the node itself.
@@ -101,7 +111,7 @@ pub(crate) struct Shared {
     pub(crate) members: Members,
 }
 
-impl Shared {
+impl WorkQueuesState {
     /// Starts the timers.
     pub(crate) fn attach(self: &Arc<Self>, handle: &NodeHandle) {
         let effects = self.own.effects();

@@ -1,26 +1,30 @@
-//! Records: append them, read them, and find them by offset, time or leader epoch.
+//! Clients of all protocols need to append records, read them, and find them by offset, time or leader epoch.
+//! This feature does that for all front-ends.
 //!
 //! | file | content |
 //! |---|---|
 //! | `checks` | the permissions and limits that records pass, whatever their protocol |
-//! | `produce`, `batches` | appends: one validation, then one proposal for a run of batches |
+//! | `produce`, `batches` | validates batches, and proposes several of them together |
 //! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
 //! | `duplicates` | compares a retry with the stored records |
 //! | `channel_appends`, `relay` | records for a whole channel, through any node, with idempotency keys |
-//! | `copies` | what a mirror has fetched |
-//! | `encryption`, `decryption` | between the batches of clients and the stored ones |
+//! | `conditions` | appends that are stored only if the log ends at an expected offset |
+//! | `copies` | stores the batches that a mirror has fetched from another cluster |
+//! | `encryption`, `decryption` | encrypts the batches of producers, and decrypts stored batches for readers |
 //! | `copy_keys` | restores and imports in a cluster that encrypts |
-//! | `budget` | a principal's share of the waiting appends |
+//! | `budget` | limits how many appends of one principal (a client's identity) may wait |
 //! | `unanswered` | repeats the refused batches of a client that takes no answers |
 //! | `fetch` | reads from one or several logs, waiting for new records |
+//! | `archive`, `archive_questions` | reads old records that only the archive in the object store has |
 //! | `committed` | hides the records of aborted transactions |
 //! | `search` | filtered and decoded records of a channel |
 //! | `schemas` | keys and values with a schema, as JSON |
 //! | `watch` | which of many logs have new records |
 //! | `zone_reads` | which replica serves a consumer in a zone |
-//! | `offsets` | ends of a log, and what its replica on this node lacks |
+//! | `offsets` | finds the ends of a log, and waits until this node's replica is current |
 //! | `history` | records by time, ends of leader epochs |
 //! | `traffic` | counts the records and bytes of each channel |
+//! | `traces` | passes a sample of the appends to a tracer |
 //! | `verify` | reads that look for damage |
 //! | `sizes` | sizes of logs on disk |
 
@@ -67,15 +71,15 @@ use crate::transactions::{self, Transactions};
 #[derive(Clone, Copy, Debug)]
 pub struct Records<'a> {
     context: &'a Arc<Context>,
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<RecordsState>,
 }
 
-/// What all callers share.
+/// The state of appends and reads on this node, which all callers share.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    forwarding: Arc<forwarding::Shared>,
-    channels: Arc<channels::Shared>,
-    transactions: Arc<transactions::Shared>,
+pub(crate) struct RecordsState {
+    forwarding: Arc<forwarding::ForwardingState>,
+    channels: Arc<channels::ChannelsState>,
+    transactions: Arc<transactions::TransactionsState>,
     budgets: budget::AppendBudgets,
     traffic: traffic::Meters,
     relaying: relay::Turns,
@@ -89,18 +93,18 @@ pub(crate) struct Shared {
     comparisons: FairSemaphore,
     verifying: FairSemaphore,
     archive_reads: FairSemaphore,
-    schemas: crate::mutex::Mutex<Option<Arc<dyn schemas::Schemas>>>,
+    schemas: parking_lot::Mutex<Option<Arc<dyn schemas::Schemas>>>,
     #[cfg(feature = "traces")]
     tracer: std::sync::OnceLock<traces::Tracer>,
 }
 
-impl Shared {
+impl RecordsState {
     pub(crate) fn new(
         context: &Context,
         budgets: budget::AppendBudgets,
-        forwarding: &Arc<forwarding::Shared>,
-        channels: &Arc<channels::Shared>,
-        transactions: &Arc<transactions::Shared>,
+        forwarding: &Arc<forwarding::ForwardingState>,
+        channels: &Arc<channels::ChannelsState>,
+        transactions: &Arc<transactions::TransactionsState>,
     ) -> Self {
         let memory = context.limits().memory;
         let threads = batches::threads(context.effects().processors).min(memory.verifying_threads());
@@ -124,9 +128,10 @@ impl Shared {
                 duplicates::COMPARISONS_MAX / 2,
             ),
             verifying: FairSemaphore::new(1),
-            // A question keeps its turn while the store is silent. So one principal gets only a quarter of them.
+            // A read of the archive keeps its turn while the store is silent. So one principal gets only a
+            // quarter of the turns.
             archive_reads: FairSemaphore::with_share(memory.archive_reads(), memory.archive_reads() / 4),
-            schemas: crate::mutex::Mutex::new(None),
+            schemas: parking_lot::Mutex::new(None),
             #[cfg(feature = "traces")]
             tracer: std::sync::OnceLock::new(),
         }
@@ -174,7 +179,7 @@ impl<'a> Records<'a> {
 #[derive(Debug)]
 struct RecordsHandle {
     context: Arc<Context>,
-    shared: Arc<Shared>,
+    shared: Arc<RecordsState>,
 }
 
 impl RecordsHandle {

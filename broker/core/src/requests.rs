@@ -1,11 +1,15 @@
-//! Requests of the native protocol as calls of the broker: one match from requests to methods.
+//! Requests of the native protocol arrive from three places, and all must get the same answer. So this module
+//! has the one match from requests to the methods of the features.
 //!
-//! The native front-end receives such requests from clients. The admin API builds them itself, and [`crate::forwarding`]
-//! takes them to the node that must answer. Each method checks the permissions, so nothing here does.
+//! The native front-end receives such requests from clients. The admin API builds them itself. Other nodes
+//! forward them ([`crate::forwarding`]). Each method checks the permissions, so this module checks none.
 //!
-//! It also joins the few calls that need a feature above their own.
+//! The features of the broker are layered, and a feature cannot call a feature above it. So this module also
+//! has the few calls that need two such features. For example, the removal of a node first asks the health
+//! check for damaged replicas.
 //!
-//! Not here: requests with batches, whose order and memory the front-end controls.
+//! Not here: the produce and fetch requests of a client's connection. The front-end calls `records` for them,
+//! because it controls their order and memory.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidelog_messages::protocol::{
-    Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, Forwarded, KeyRequest, MetadataInfo,
+    Answer, ChannelOptions, ChannelStart, Cluster, ErrorReply, ForwardedRequest, KeyRequest, MetadataInfo,
     MirrorRequest, NewChannel, PendingAnswer, Request, RequestError, SettingInfo, TypedRequest,
 };
 use tidelog_node::runtime::BrokerService;
@@ -21,10 +25,10 @@ use tidelog_wire::ids::NodeId;
 
 use crate::channels::preview::setting_changes;
 use crate::error::invalid_request;
-use crate::forwarding::{ANSWER_BYTES_MAX, Local, carries_records};
+use crate::forwarding::{ANSWER_BYTES_MAX, LocalHandler, carries_records};
 use crate::transactions::peers;
 use crate::{
-    AppendedRecords, Broker, BrokerError, ChannelAppend, Context, DescribedSetting, Features, Later,
+    AppendedRecords, BoxedFuture, Broker, BrokerError, ChannelAppend, Context, DescribedSetting, Features,
     NewSettings, SettingSource,
 };
 
@@ -139,13 +143,13 @@ impl Cluster for Broker {
     }
 }
 
-impl Local for Features {
+impl LocalHandler for Features {
     fn answer(
         self: Arc<Self>,
         context: Arc<Context>,
         request: Request,
         payload: Bytes,
-    ) -> Later<Result<Answer, BrokerError>> {
+    ) -> BoxedFuture<Result<Answer, BrokerError>> {
         Box::pin(async move { Broker { context, features: self }.answer_with(request, payload).await })
     }
 }
@@ -162,10 +166,13 @@ pub(crate) fn service(features: Weak<Features>) -> Arc<BrokerService> {
                 return coordinator.answer(&bytes).await;
             }
 
-            let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
-            let Forwarded { principal, certificate, request, payload, attributes, is_observer } = forwarded;
+            let (Some(own), Ok(forwarded)) = (own, ForwardedRequest::decode(&bytes)) else {
+                return Bytes::new();
+            };
+            let ForwardedRequest { principal, certificate, request, payload, attributes, is_observer } =
+                forwarded;
             let node = own.node();
-            let what = request.name();
+            let what = request.description();
             let is_unlimited = carries_records(&request);
             let address = attributes.address.map(|ip| (ip, 0).into());
             let caller = if is_observer {
@@ -177,11 +184,11 @@ pub(crate) fn service(features: Weak<Features>) -> Arc<BrokerService> {
 
             broker.set_roles(attributes.roles);
             let answer = broker.answer_with(request, payload.into()).await.map_err(|error| error.reply());
-            let encoded = Forwarded::encode_answer(&answer)
+            let encoded = ForwardedRequest::encode_answer(&answer)
                 .ok()
                 .filter(|bytes| is_unlimited || bytes.len() <= ANSWER_BYTES_MAX);
             let too_long =
-                || Forwarded::encode_answer(&Err(BrokerError::NoAnswer { node, what }.reply())).ok();
+                || ForwardedRequest::encode_answer(&Err(BrokerError::NoAnswer { node, what }.reply())).ok();
             encoded.or_else(too_long).unwrap_or_default()
         })
     })
@@ -247,12 +254,12 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Config(request) => Box::pin(broker.features.settings.serve(&broker.context).answer(request))
             .await
             .map(Answer::Config),
-        Request::Append(_) => Err(invalid_request!("only nodes send Append")),
+        Request::Append(_) => Err(invalid_request!("only nodes may forward appends")),
         Request::Produce { .. }
         | Request::ProduceIf { .. }
         | Request::Copy { .. }
         | Request::Fetch(_)
-        | Request::Echo { .. } => Err(invalid_request!("{} needs a payload", request.name())),
+        | Request::Echo { .. } => Err(invalid_request!("{} needs a payload", request.description())),
     }
 }
 

@@ -1,17 +1,20 @@
-//! Cluster settings: the archive, the OIDC provider and the schema registry, equal on all nodes and changed without a
-//! restart.
+//! The settings of the archive, the OIDC provider and the schema registry must be equal on all nodes, and
+//! operators want to change them without a restart. So the *catalogue*, the replicated metadata of the cluster,
+//! stores them as *cluster settings*.
 //!
-//! The catalogue has texts, and each node lays them over its file. The broker knows only the three sections. Its
+//! The catalogue has the values as text, and on each node they override the values in the configuration file.
+//! The broker knows only that there is one *section* of keys for each of the three services. Its
 //! [`LocalSettings`] parse the keys, and connect to the services.
 //!
 //! | file | content |
 //! |---|---|
-//! | `following` | a node applies the settings of its catalogue, and shares its file |
+//! | `following` | a node applies the settings of its catalogue, and shares the settings of its file with the cluster |
 //! | `changing` | the node that an administrator asks lets all nodes try a change, and then commits it |
 //! | `trial` | the part of one node in that trial |
 //! | `error` | why a change is refused |
 //!
-//! Not here: which value wins (`tidelog_state::cluster::settings`), and findings (`crate::monitoring`).
+//! Not here: which value wins (`tidelog_state::cluster::settings`), and the reports about nodes that disagree
+//! (`crate::monitoring`).
 
 mod changing;
 mod error;
@@ -24,6 +27,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tidelog_archive::Objects;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
@@ -39,7 +43,6 @@ use tidelog_wire::ids::NodeId;
 use crate::context::Context;
 use crate::error::{BrokerError, not_ready};
 use crate::forwarding;
-use crate::mutex::Mutex;
 use error::Refusal;
 
 /// The key with the address of the archive.
@@ -114,16 +117,16 @@ pub trait LocalSettings: Debug + Send + Sync {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings<'a> {
     context: &'a Arc<Context>,
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<SettingsState>,
 }
 
-/// What all callers share.
+/// The state of cluster settings on this node, which all callers share.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SettingsState {
     own: Arc<Context>,
-    forwarding: Arc<forwarding::Shared>,
+    forwarding: Arc<forwarding::ForwardingState>,
     local: OnceLock<Arc<dyn LocalSettings>>,
-    applied: Mutex<Applied>,
+    applied: Mutex<AppliedSettings>,
     /// The sections whose secret the node could not read at its last check, and why.
     lacking_secret: Mutex<BTreeMap<Section, String>>,
     trial: Mutex<Option<trial::Trial>>,
@@ -131,13 +134,13 @@ pub(crate) struct Shared {
 
 /// What this node uses.
 #[derive(Clone, Debug, Default)]
-struct Applied {
+struct AppliedSettings {
     revision: u64,
     /// The values of each section, or why it is switched off.
     sections: BTreeMap<Section, Result<Vec<UsedSetting>, String>>,
 }
 
-impl Applied {
+impl AppliedSettings {
     /// Whether the section works, with these values from any source.
     fn has(&self, section: Section, values: &[UsedSetting]) -> bool {
         let Some(Ok(used)) = self.sections.get(&section) else { return false };
@@ -147,8 +150,8 @@ impl Applied {
     }
 }
 
-impl Shared {
-    pub(crate) fn new(own: &Arc<Context>, forwarding: &Arc<forwarding::Shared>) -> Self {
+impl SettingsState {
+    pub(crate) fn new(own: &Arc<Context>, forwarding: &Arc<forwarding::ForwardingState>) -> Self {
         Self {
             own: Arc::clone(own),
             forwarding: Arc::clone(forwarding),
@@ -181,7 +184,7 @@ impl Shared {
 
     fn of_this_node(&self) -> Result<NodeSettings, BrokerError> {
         self.local()?;
-        let Applied { revision, sections } = self.applied.lock().clone();
+        let AppliedSettings { revision, sections } = self.applied.lock().clone();
         let admins: Vec<String> = self.own.admins().iter().map(ToString::to_string).collect();
         let admins =
             UsedSetting { key: ADMINS.to_owned(), value: admins.join(","), source: ValueSource::File };

@@ -1,4 +1,5 @@
-//! For tests: a real node that runs alone, with its files in a temporary directory.
+//! Tests of the broker and of the front-ends need a real node, but no cluster. This module starts a single
+//! node, with its files in a temporary directory.
 #![expect(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failure ends the test")]
 
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 use tidelog_node::Node;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
-    Addresses, Fatal, NodeConfig, NodeHandle, NodeTuning, Start, SystemClock, TokioExecutor,
+    Addresses, FatalHook, NodeConfig, NodeHandle, NodeTuning, Start, SystemClock, TokioExecutor,
 };
 use tidelog_state::machine::Catalogue;
 use tidelog_testkit::eventually_async;
@@ -27,7 +28,7 @@ use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{
     ClusterId, GroupId, Incarnation, NodeId, ProducerEpoch, RaftIndex, ReplicaId, Term, TimestampMs,
 };
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use crate::{Broker, BrokerError, Effects, GroupSettings, Limits, Principal};
 
@@ -233,7 +234,7 @@ fn config(dir: &Path, voters: Vec<NodeId>) -> NodeConfig {
         metrics: Arc::new(NodeMetrics::default()),
         archive: None,
         encryption: tidelog_node::keys::Encryption::default(),
-        fatal: Fatal::new(|message| panic!("fatal: {message}")),
+        fatal: FatalHook::new(|message| panic!("fatal: {message}")),
     }
 }
 
@@ -278,7 +279,7 @@ pub fn transactional_batch_of(producer: ProducerEpoch, value: &str) -> Bytes {
 fn builder_with(values: &[&str]) -> BatchBuilder {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     for value in values {
-        assert_eq!(builder.push(TimestampMs(0), None, Some(value.as_bytes()), &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(TimestampMs(0), None, Some(value.as_bytes()), &[]), Ok(PushOutcome::Taken));
     }
     builder
 }
@@ -291,7 +292,7 @@ pub async fn begin_transaction(broker: &Arc<Broker>, id: &str, channel: &str, va
     let batch = crate::PartitionBatch::new(channel, 0, records);
     let pipeline = broker.records().pipeline();
     let produced = pipeline
-        .produce(Some(crate::InTransaction { id, protocol: crate::Protocol::New }), vec![batch], TIMEOUT)
+        .produce(Some(crate::TransactionContext { id, protocol: crate::Protocol::New }), vec![batch], TIMEOUT)
         .await;
     produced.await.remove(0).result.unwrap().unwrap();
     producer

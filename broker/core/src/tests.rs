@@ -30,7 +30,7 @@ use tidelog_messages::protocol::{
 use tidelog_testkit::eventually_async;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, Partition, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use super::*;
 use crate::test_node::{GROUP, LIMITS, TestNode, batch_of};
@@ -55,7 +55,7 @@ async fn copy(
     chain: tidelog_wire::ids::Chain,
     batch: Bytes,
     after: Option<tidelog_wire::ids::Chain>,
-) -> Result<Acknowledged, BrokerError> {
+) -> Result<AcknowledgedBatch, BrokerError> {
     broker
         .records()
         .append(
@@ -96,7 +96,7 @@ fn sent(batch: &Bytes) -> Bytes {
 
 /// Counts the memory of a response, and has no limit unless it is full.
 #[derive(Debug, Default)]
-struct Counted {
+struct CountingBudget {
     bytes: usize,
     most: usize,
     full: bool,
@@ -106,7 +106,7 @@ struct Counted {
     is_scarce: bool,
 }
 
-impl ResponseBudget for Counted {
+impl ResponseBudget for CountingBudget {
     async fn grow(&mut self, bytes: usize) {
         if self.full || self.refusals > 0 {
             self.refusals = self.refusals.saturating_sub(1);
@@ -135,8 +135,8 @@ impl ResponseBudget for Counted {
     }
 }
 
-async fn fetched(broker: &Broker, request: FetchRequest) -> Result<Fetched, BrokerError> {
-    broker.records().fetch(&request, &mut Counted::default()).await
+async fn fetched(broker: &Broker, request: FetchRequest) -> Result<FetchedBatches, BrokerError> {
+    broker.records().fetch(&request, &mut CountingBudget::default()).await
 }
 
 /// Longest time for an answer that does not wait for a deadline.
@@ -146,7 +146,7 @@ const PROMPT: Duration = Duration::from_secs(10);
 async fn waiting(
     broker: &Arc<Broker>,
     request: FetchRequest,
-) -> tokio::task::JoinHandle<Result<Fetched, BrokerError>> {
+) -> tokio::task::JoinHandle<Result<FetchedBatches, BrokerError>> {
     let broker = Arc::clone(broker);
     let request = FetchRequest { max_wait_ms: 30_000, ..request };
     let fetching = tokio::spawn(async move { fetched(&broker, request).await });
@@ -248,7 +248,7 @@ async fn a_record_is_found_by_its_time_although_the_header_has_an_earlier_one() 
         let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
         for time in [1_000, 5_000] {
             let pushed = builder.push(TimestampMs(time), None, Some(b"value"), &[]);
-            assert_eq!(pushed, Ok(Pushed::Taken));
+            assert_eq!(pushed, Ok(PushOutcome::Taken));
         }
 
         let sent = builder.build(None).unwrap().with_max_timestamp(TimestampMs(1_000));
@@ -319,7 +319,7 @@ async fn a_fetch_keeps_to_its_bytes_but_always_gives_one_batch() {
     let one = batch_of(&["a"]).len();
     let tiny = FetchRequest { max_bytes: 1, ..fetch(log, 0) };
     // The fetch reserves memory for what it may read, and keeps what it has read.
-    let mut budget = Counted::default();
+    let mut budget = CountingBudget::default();
     assert_eq!(broker.records().fetch(&tiny, &mut budget).await.unwrap().batches.len(), 1);
     assert_eq!((budget.most, budget.bytes), (LIMITS.batch_bytes, one));
 
@@ -335,7 +335,7 @@ async fn with_scarce_memory_a_fetch_waits_only_for_its_first_batch_and_not_for_m
     let (_node, broker, log) = node_with_channel("orders").await;
     let batch = batch_of(&["x"]);
     broker.records().produce(log, batch.clone()).await.unwrap();
-    let mut scarce = Counted { is_scarce: true, refusals: 1, ..Counted::default() };
+    let mut scarce = CountingBudget { is_scarce: true, refusals: 1, ..CountingBudget::default() };
     let request = FetchRequest { min_bytes: 1 << 20, max_wait_ms: 30_000, ..fetch(log, 0) };
     let fetching = broker.records().fetch(&request, &mut scarce);
     let found = tokio::time::timeout(PROMPT, fetching).await.expect("the fetch waits for more").unwrap();
@@ -353,7 +353,7 @@ async fn a_fetch_without_free_budget_is_told_to_retry() {
     node.broker(LIMITS).records().produce(log, batch_of(&["x"])).await.unwrap();
 
     let hasty = node.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
-    let mut full = Counted { full: true, ..Counted::default() };
+    let mut full = CountingBudget { full: true, ..CountingBudget::default() };
     let error = hasty.records().fetch(&fetch(log, 0), &mut full).await.unwrap_err();
     assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
 

@@ -1,27 +1,36 @@
-//! Transactions: a two-phase commit between raft groups. `docs/applications/transactions.md` has the design and the guarantees.
+//! A producer wants records in several partitions, and its consumer offsets, to become visible together or
+//! not at all ([KIP-98]). They may be in different raft groups, so a transaction is a two-phase commit
+//! between raft groups. `docs/applications/transactions.md` has the design and the guarantees.
 //!
-//! 1. The *transaction coordinator* of an id is a raft group. Its leader answers the producer's requests.
-//! 2. A *participant* is a raft group with logs or offsets of the transaction. Before it stores the first of them, its
-//!    leader gets a permit from the coordinator.
-//! 3. One entry of the coordinator decides. Then its leader has every participant apply `Finish`, and only then answers. So a
-//!    commit that has returned is visible everywhere. A participant that was split names its children, and these apply it too.
-//! 4. Timers abort what is open for too long, and continue what a former leader has left.
+//! 1. The *transaction coordinator* of a transactional id is a raft group. Its leader answers the producer's
+//!    requests.
+//! 2. A *participant* is a raft group with logs or offsets of the transaction. Before the participant stores
+//!    the first of them, its leader gets a *permit*: the coordinator's confirmation that the transaction is
+//!    open and includes this log or consumer group.
+//! 3. One entry of the coordinator decides the transaction. Then the coordinator's leader has every
+//!    participant apply `Finish`, and only then answers. So when a commit returns, every participant has its
+//!    outcome. If a participant has meanwhile given logs to new raft groups (a *split*), it names these raft
+//!    groups, and they apply `Finish` too.
+//! 4. Timers abort transactions that are open for too long, and finish what a former leader has left undone.
 //!
-//! All state is replicated, and apply checks every step again. This module only proposes, waits and repeats.
+//! All state is replicated, and the replicas check every step again when they apply it. This module only
+//! proposes, waits and repeats.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `requests` | the requests of producers and operators: permissions, and where the coordinator is |
+//! | `requests` | the requests of producers; the checks of permissions, and where the coordinator is |
 //! | `coordinator` | the steps of the coordinator's leader, and the permits of participants |
-//! | `calls`, `peers` | what the leaders of two raft groups ask each other, and how it gets there |
-//! | `timers` | timeouts, interrupted ends, expiry of ids |
-//! | `inspection`, `held` | what operators see of transactional ids and of logs, and their aborts |
+//! | `calls`, `peers` | what the leaders of two raft groups ask each other, and how these calls travel between nodes |
+//! | `timers` | aborts after a timeout, completes interrupted commits and aborts, and removes idle transactional ids |
+//! | `inspection`, `held` | how operators list and abort transactions, by transactional id and by log |
 //! | `budget` | how many open transactions one principal may have |
-//! | `ends` | counts the decisions |
+//! | `ends` | counts commits and aborts by cause, for the metrics |
 //! | `barrier` | how a backup gets each transaction completely or not at all |
-//! | `late_batches`, `late_offsets` | how a connection proves that its write is not a late one |
+//! | `late_batches`, `late_offsets` | keep a delayed write of a finished transaction out of the next transaction |
 //!
 //! Not here: reading committed records (`crate::records`), and the state (`tidelog_state::transactions`).
+//!
+//! [KIP-98]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-98+-+Exactly+Once+Delivery+and+Transactional+Messaging
 
 mod barrier;
 pub(crate) mod budget;
@@ -56,23 +65,23 @@ pub use requests::TransactionSession;
 #[derive(Clone, Copy, Debug)]
 pub struct Transactions<'a> {
     context: &'a Arc<Context>,
-    shared: &'a Shared,
+    shared: &'a TransactionsState,
 }
 
-/// What all callers share.
+/// The state of transactions on this node, which all callers share.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct TransactionsState {
     coordinator: OnceLock<TransactionCoordinator>,
     budgets: TransactionBudgets,
-    copied_since: held::FirstSeen,
+    copied_since: held::FirstSeenTimes,
 }
 
-impl Shared {
+impl TransactionsState {
     pub(crate) fn new(ids: Arc<Budget>, budgets: &Budgets) -> Self {
         Self {
             coordinator: OnceLock::new(),
             budgets: TransactionBudgets::new(ids, budgets),
-            copied_since: held::FirstSeen::default(),
+            copied_since: held::FirstSeenTimes::default(),
         }
     }
 

@@ -1,12 +1,21 @@
-//! Finds the read-only channels that a new mirror can continue: the way back after a promotion.
+//! Lets a new mirror continue existing read-only channels, so that it need not copy their records again.
 //!
-//! 1. Every log of the channel has applied `read.only`, and has no transaction of its own open. So its end is final.
-//! 2. The leader of each log compares its last batch with the source's batch at this offset, including the leader epoch.
-//!    A promoted channel writes with higher epochs than it has copied. So equal batches lie before its promotion point.
-//!    The log must not start above the source either, because a mirror only appends.
-//! 3. The entry that adopts the channel checks that it has been read-only all the time.
+//! A *mirror* copies the topics of another cluster, and a *promotion* makes these copies writable. Afterwards
+//! the old primary still has most records, and can mirror the new primary. Below, "channel" means the data of
+//! the old primary, and "source" and "topic" mean the new primary. The old primary may also have records
+//! that were never copied. A mirror only appends, so it *adopts* a channel only if the channel's history is a
+//! prefix of its topic's history:
 //!
-//! A channel that differs stays as it is, and the mirror does not touch it. No log is truncated.
+//! 1. Every log of the channel has applied `read.only`, and has no open transaction of its own. So the log
+//!    end is final.
+//! 2. The leader of each log compares its last batch with the source's batch at the same offset, including
+//!    the leader epoch. A promoted channel writes with higher epochs than it has copied. So equal batches prove
+//!    that the log ends within the records that were copied before the promotion. The log must not start above
+//!    the source's log start either, because it would lack records.
+//! 3. The raft entry that adopts the channel checks that the channel has been read-only all the time.
+//!
+//! A channel that differs from its topic stays as it is, and the mirror does not touch it. No log is
+//! truncated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,22 +34,22 @@ use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::records::transaction_end;
 
 use crate::error::{MirrorError, place};
-use crate::lifecycle::{Answered, next_epoch_base};
+use crate::lifecycle::{MirrorResult, next_epoch_base};
 use crate::source::{Bound, Client, Metadata, SourceError, TopicPartition};
 use crate::{Mirrors, copies};
 
 /// Most logs in one request to the leaders.
 const LOGS_PER_STEP: usize = 1024;
-/// So many logs are read at the same time.
+/// Most logs that are read at the same time.
 const AT_ONCE: usize = 8;
-/// Batches of so many bytes are compared with one fetch from each leader of the source.
+/// Bytes of batches that are compared with one fetch from each leader of the source.
 const FETCH_BYTES: i32 = 4 << 20;
-/// A source may count so many bytes more for an equal batch.
+/// How many more bytes a source may count for an equal batch.
 const OVERHEAD_BYTES: i32 = 128;
 
 /// The result of [`find`].
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct AdoptionCandidates {
     pub(crate) channels: Vec<AdoptedChannel>,
     pub(crate) names: BTreeSet<String>,
     /// The first reasons why other channels differ from their topics.
@@ -48,7 +57,11 @@ pub(crate) struct Found {
 }
 
 /// Compares each matching read-only channel with its topic. Fails if anything stays unknown.
-pub(crate) async fn find(mirrors: &Mirrors, client: &Client, spec: &MirrorSpec) -> Result<Found, ErrorReply> {
+pub(crate) async fn find(
+    mirrors: &Mirrors,
+    client: &Client,
+    spec: &MirrorSpec,
+) -> Result<AdoptionCandidates, ErrorReply> {
     let source = client.metadata(None).await?;
     let catalogue = mirrors.current_catalogue().await?;
     let mut candidates = Vec::new();
@@ -72,7 +85,7 @@ pub(crate) async fn find(mirrors: &Mirrors, client: &Client, spec: &MirrorSpec) 
         differences.extend(ask_leaders(mirrors, request).await?);
     }
 
-    let mut found = Found::default();
+    let mut found = AdoptionCandidates::default();
     for (channel, topic) in candidates {
         let generation = channel.generation;
         let mut first = None;
@@ -112,7 +125,7 @@ async fn ask_leaders(
 }
 
 /// Step 2 for those of `logs` that this node leads.
-pub(crate) async fn compare(mirrors: &Mirrors, name: &str, cluster_id: &str, logs: &[LogId]) -> Answered {
+pub(crate) async fn compare(mirrors: &Mirrors, name: &str, cluster_id: &str, logs: &[LogId]) -> MirrorResult {
     let catalogue = mirrors.current_catalogue().await?;
     let group_of = |log: &LogId| current_group(&mirrors.handle, &catalogue, *log).ok();
     let groups = logs.iter().filter_map(group_of).collect();
@@ -144,9 +157,9 @@ pub(crate) async fn compare(mirrors: &Mirrors, name: &str, cluster_id: &str, log
 
         for (ending, (_, log)) in join_all(read).await.into_iter().zip(logs) {
             match ending? {
-                Ending::Unfit(reason) => differences.push((*log, Some(reason))),
-                Ending::Empty => differences.push((*log, None)),
-                Ending::Batch(last) => batches.push(*last),
+                LogTail::Unfit(reason) => differences.push((*log, Some(reason))),
+                LogTail::Empty => differences.push((*log, None)),
+                LogTail::Batch(last) => batches.push(*last),
             }
         }
 
@@ -164,20 +177,20 @@ fn key_of(channel: &Channel, log: LogId) -> TopicPartition {
 }
 
 /// How a log ends.
-enum Ending {
-    /// Why no source continues it.
+enum LogTail {
+    /// Why no source can continue the log.
     Unfit(String),
     Empty,
-    Batch(Box<Last>),
+    Batch(Box<LastBatch>),
 }
 
 /// The batch at the last offset of a log.
-struct Last {
+struct LastBatch {
     log: LogId,
     key: TopicPartition,
     offset: Offset,
     batch: Option<AnyBatch>,
-    /// How much to fetch there.
+    /// How many bytes to fetch at the source.
     bytes: i32,
 }
 
@@ -185,7 +198,7 @@ struct Last {
 async fn compare_batches(
     client: &Client,
     source: &Metadata,
-    mut left: Vec<Last>,
+    mut left: Vec<LastBatch>,
 ) -> Result<Vec<(LogId, Option<String>)>, ErrorReply> {
     let mut differences = Vec::new();
     while !left.is_empty() {
@@ -204,7 +217,7 @@ async fn compare_batches(
         for last in std::mem::take(&mut left) {
             let theirs = found.remove(&last.key);
             if may_have_more && matches!(theirs, Some(None)) {
-                left.push(Last { bytes: last.bytes.saturating_mul(4), ..last });
+                left.push(LastBatch { bytes: last.bytes.saturating_mul(4), ..last });
                 continue;
             }
 
@@ -227,7 +240,7 @@ async fn ending(
     starts: &BTreeMap<TopicPartition, Result<u64, SourceError>>,
     channel: &Channel,
     log: LogId,
-) -> Result<Ending, ErrorReply> {
+) -> Result<LogTail, ErrorReply> {
     let readers = mirrors.handle.readers();
     let partition = log.partition;
     let unknown = || MirrorError::NotReported { place: place(&channel.name, partition) };
@@ -243,21 +256,21 @@ async fn ending(
     let key = key_of(channel, log);
     let end = reader.end();
     if source.partition(&key.0, key.1).is_none() {
-        return Ok(Ending::Unfit(format!("the source has no partition {partition}")));
+        return Ok(LogTail::Unfit(format!("the source has no partition {partition}")));
     }
     if marks.halt.is_some() && has_only_copies {
-        return Ok(Ending::Unfit(format!("partition {partition} is a halted copy")));
+        return Ok(LogTail::Unfit(format!("partition {partition} is a halted copy")));
     }
 
     let start = readers.log_start(log).ok_or_else(unknown)?;
     let theirs = starts.get(&key).ok_or_else(unknown)?.clone()?;
     if theirs < start.get() {
-        return Ok(Ending::Unfit(format!(
+        return Ok(LogTail::Unfit(format!(
             "partition {partition} starts at offset {start}, and the source at {theirs}"
         )));
     }
     if start == end {
-        return Ok(Ending::Empty);
+        return Ok(LogTail::Empty);
     }
 
     let last = Offset(end.get().saturating_sub(1));
@@ -275,7 +288,7 @@ async fn ending(
     let batch =
         ours.batches.into_iter().next().and_then(first_batch).filter(|ours| ours.last_offset() == Some(last));
     let length = batch.as_ref().map_or(0, |batch| batch.header().length);
-    Ok(Ending::Batch(Box::new(Last {
+    Ok(LogTail::Batch(Box::new(LastBatch {
         log,
         key,
         offset: last,

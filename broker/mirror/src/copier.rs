@@ -1,4 +1,9 @@
-//! The copier: the leader of each mirrored log fetches from the source, and proposes what it gets.
+//! Copies the records of a mirror: the leader of each mirrored log fetches batches from the source, and
+//! proposes them.
+//!
+//! A leader can change at any moment, and a node may lead thousands of mirrored logs. So the copier needs no
+//! state outside of the logs, and the logs share connections. A *follower* copies one partition. A *feed* is
+//! the connection to one broker of the source. An *upstream* has what the followers of one mirror share.
 //!
 //! ```text
 //! run ---- one for each mirror ----> upstream: leaders at the source, rate, stored progress
@@ -10,11 +15,13 @@
 //!                            raft entry
 //! ```
 //!
-//! The end of the log is the only progress, and each entry names the end and the chain that it continues. So any task
-//! may be dropped at any moment, and a new leader needs no hand-over. An idle log costs nothing: its follower sleeps,
-//! and the source's fetch session remembers its offset.
+//! The log end is the only progress that the copier needs. Each raft entry names the log end that it continues,
+//! and the *chain* (the running hash of the log) at that end. Apply refuses an entry that does not fit. So any
+//! task may be dropped at any moment, and a new leader needs no hand-over. An idle log costs nothing: its
+//! follower sleeps, and the source's fetch session remembers its offset.
 //!
-//! Not here: markers, gaps and the trim, which apply derives from the source's bytes (`tidelog_state::mirrors`).
+//! Not here: converting transaction markers, filling offsets without records, and advancing the log start. Each
+//! replica does that when it applies the source's bytes (`tidelog_state::mirrors`).
 
 pub mod answer;
 mod fault;
@@ -27,10 +34,11 @@ pub(crate) mod tests;
 mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_messages::protocol::MirrorState;
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::machine::Catalogue;
@@ -45,7 +53,8 @@ pub use progress::Progress;
 use progress::Tracker;
 use upstream::{Duties, Upstream};
 
-/// How often a node with a mirror looks for new leaders. The statuses of its groups change with each entry.
+/// How often a node with a mirror looks for new leaders. The statuses of its raft groups change with each
+/// entry.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// Shortest and longest time between two notes of an idle log's progress.
 const NOTE_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -64,7 +73,7 @@ impl Copier {
     /// How far the copy of `log` is. `None` unless this node leads the log, and its mirror follows the source.
     #[must_use]
     pub fn progress(&self, log: LogId) -> Option<Progress> {
-        let tracker = locked(&self.trackers).get(&log).cloned();
+        let tracker = self.trackers.lock().get(&log).cloned();
         tracker.map(|tracker| tracker.progress())
     }
 }
@@ -73,7 +82,7 @@ impl Copier {
 type Task = oneshot::Receiver<()>;
 
 /// The tasks of one mirror on this node.
-struct Running {
+struct MirrorTasks {
     upstream: Arc<Upstream>,
     followers: BTreeMap<LogId, (Arc<Tracker>, Task)>,
     _task: Task,
@@ -115,8 +124,8 @@ fn adjust(
     mirrors: &Arc<Mirrors>,
     catalogue: &Catalogue,
     led: &BTreeSet<GroupId>,
-    mut before: BTreeMap<u64, Running>,
-) -> BTreeMap<u64, Running> {
+    mut before: BTreeMap<u64, MirrorTasks>,
+) -> BTreeMap<u64, MirrorTasks> {
     let mut running = BTreeMap::new();
     let mut trackers = BTreeMap::new();
     for (name, mirror) in catalogue.mirrors().filter(|(_, mirror)| mirror.state == MirrorState::Following) {
@@ -131,7 +140,7 @@ fn adjust(
         let mut tasks = kept.unwrap_or_else(|| {
             let upstream = Arc::new(Upstream::new(mirrors, name, &mirror.cluster_id));
             let task = executor.start(Box::pin(Arc::clone(&upstream).run()));
-            Running { upstream, followers: BTreeMap::new(), _task: task }
+            MirrorTasks { upstream, followers: BTreeMap::new(), _task: task }
         });
         let duties = tasks.upstream.assign(duties);
         let mut earlier = std::mem::take(&mut tasks.followers);
@@ -150,7 +159,7 @@ fn adjust(
         running.insert(mirror.id, tasks);
     }
 
-    *locked(&mirrors.copier.trackers) = trackers;
+    *mirrors.copier.trackers.lock() = trackers;
     running
 }
 
@@ -180,8 +189,4 @@ fn duties(catalogue: &Catalogue, name: &str, mirror: &Mirror, led: &BTreeSet<Gro
     let own = tidelog_wire::lengths::wide(duties.logs.len());
     duties.rate = mirror.spec.rate.map(|rate| (rate.saturating_mul(own) / all.max(1)).max(1));
     duties
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

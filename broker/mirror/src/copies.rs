@@ -1,6 +1,15 @@
-//! What the leaders know about their copies: the stored marks of each log, and the newer progress of the copier.
+//! Collects the state of mirrored logs from their leaders, for the status and for decisions such as a
+//! promotion, which makes the copies writable.
 //!
-//! A log that no leader reports is missing from the result. Each caller treats it as unknown, never as complete.
+//! No single node knows how far all copies are. The leader of each log reports the facts that the log has
+//! stored, and the newer progress that the copier (the task that fetches from the source) has in memory.
+//!
+//! A log that no leader reports is missing from the result. Each caller treats such a log as unknown, never as
+//! complete.
+//!
+//! This module also handles *halted* logs, whose copying has stopped because of a fault. It reports their
+//! channels to the meta group, so that clients may delete them. It ends some kinds of halts when an operator
+//! resumes the mirror. After a restore, it gives a log back its progress and its halt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +30,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 use crate::Mirrors;
 use crate::error::{MirrorError, place};
 
-/// Longest wait for a read barrier. A group without a majority then counts as unknown.
+/// Longest wait for a read barrier. A raft group without a majority then counts as unknown.
 const BARRIER_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for the other nodes, besides their barriers. The verdict must not wait for a node that hangs.
 const ANSWER_MAX: Duration = Duration::from_millis(700);
@@ -29,8 +38,8 @@ const ANSWER_MAX: Duration = Duration::from_millis(700);
 const HALTS_INTERVAL: Duration = Duration::from_secs(2);
 /// The halts that an operator may end: for a bad batch and another cluster.
 const RETRIED: [u16; 2] = [2524, 2568];
-/// Those for a missing topic or batch, if an id shows that the topic is the same. The evidence for any other halt can
-/// disappear from the source.
+/// The halts for a missing topic or batch, which an operator may end if an id shows that the topic is the
+/// same. The evidence for any other halt can disappear from the source.
 const RETRIED_WITH_ID: [u16; 2] = [2522, 2527];
 
 /// The reports of all nodes that have answered.
@@ -177,7 +186,7 @@ fn of_log(
     Some((CopyInfo { log, state, start, end, stable, open_transactions, source_end, complete_at }, problem))
 }
 
-/// The halted logs of a mirror that this node leads, each with its group and the code of its halt.
+/// The halted logs of a mirror that this node leads, each with its raft group and the code of its halt.
 fn halted(mirrors: &Mirrors, name: &str) -> Vec<(LogId, GroupId, u16)> {
     let catalogue = mirrors.catalogue();
     let groups = led_groups(mirrors);
@@ -244,14 +253,14 @@ pub(crate) async fn restore(mirrors: &Mirrors, copy: RestoredCopy) -> Result<Mir
         return Err(ProposeError::not_leader(group, handle.leader(group)).into());
     }
     if handle.readers().mode(log) != Some(LogMode::Mirrored) {
-        return Err(BrokerError::NotReady { what: format!("the mirror of log {log}") });
+        return Err(BrokerError::NotReady { what: format!("the mirror of {log:#}") });
     }
 
     let mut notes = vec![(log, CopyNote::Progress { source_end, complete_at })];
     notes.extend(is_unproven.then_some((log, CopyNote::Unproven)));
     notes.extend(halt.map(|(code, message)| (log, CopyNote::Halt(Halt::new(code, &message)))));
     handle.submit(group, Command::Mirrors(LogsCommand::Note { notes }), within).await?;
-    // A group skips the notes for a log that a split has taken away.
+    // A raft group skips the notes for a log that a split has taken away.
     log_barrier(handle, group, log, within).await?;
     Ok(MirrorAnswer::Changed { channels: Vec::new() })
 }

@@ -1,6 +1,8 @@
-//! Why a mirror is not created, copied anew or promoted, and what its status warns of.
+//! The errors of requests that create a mirror, copy its channels anew (`recopy`), or make them writable
+//! (`promote`, `failover`), and the warnings in a mirror's status.
 //!
-//! Not here: refusals of the catalogue, and the errors of sources, copies and comparisons, which are in their modules.
+//! Not here: refusals of the meta group (`tidelog_state::mirrors`), and the errors in `source::error`,
+//! `copier::fault`, `sync::problem` and `jobs::error`.
 
 use std::fmt::Display;
 

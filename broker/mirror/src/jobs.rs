@@ -1,11 +1,17 @@
-//! Runs the parts of `verify`, `copy-tail` and `failback` on this node.
+//! Runs the long parts of the commands `verify`, `copy-tail` and `failback` as *jobs* on this node. `verify`
+//! compares a copy with its source. `copy-tail` sends the records that only this cluster has to another
+//! cluster. `failback` prepares the return of the clients to the source.
 //!
-//! 1. The first request for a job starts a task, unless too many run, or another one has the same log.
+//! Reading a whole log takes longer than a request may take. So a job is a background task, and the command
+//! polls it:
+//!
+//! 1. The first request for a job starts the task, unless too many jobs run, or another job works on the same
+//!    log.
 //! 2. Each request waits a moment for the result.
-//! 3. The task ends when nobody has asked for a while, or when the node stops. So an interrupted command leaves nothing
-//!    that runs.
+//! 3. The task ends when no request has asked for it for 15 s, or when the node stops. So an interrupted
+//!    command leaves no task running.
 //!
-//! Not here: the loop that asks (`tidelog_operations::mirror`).
+//! Not here: the command's loop that polls (`tidelog_operations::mirror`).
 
 mod error;
 mod found;
@@ -14,11 +20,12 @@ pub(crate) mod reader;
 pub(crate) mod sides;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_broker::Context;
 use tidelog_messages::protocol::{
     ErrorReply, EventKind, JobOutcome, JobProgress, LogResult, MirrorJob, MirrorWork, OffsetSpec,
@@ -31,8 +38,8 @@ use tokio::sync::{OnceCell, watch};
 
 use crate::{Mirrors, tail, verify};
 pub(crate) use error::JobError;
-pub(crate) use found::Found;
-use sides::Remote;
+pub(crate) use found::Findings;
+use sides::RemoteCluster;
 
 /// Longest wait of a request for the result.
 const WAIT: Duration = Duration::from_secs(1);
@@ -43,7 +50,7 @@ const RUNNING_MAX: usize = 4;
 
 pub(crate) type Result<T, E = JobError> = std::result::Result<T, E>;
 type Key = (String, MirrorJob);
-type Finished = watch::Receiver<Option<Result<JobProgress, ErrorReply>>>;
+type ResultReceiver = watch::Receiver<Option<Result<JobProgress, ErrorReply>>>;
 
 /// The jobs of a node.
 #[derive(Debug, Default)]
@@ -53,19 +60,19 @@ pub(crate) struct Jobs(Mutex<BTreeMap<Key, Entry>>);
 struct Entry {
     run: Arc<Run>,
     asked_at: Duration,
-    finished: Finished,
+    finished: ResultReceiver,
 }
 
 /// What the jobs of one command share on this node.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) name: String,
-    pub(crate) source: Remote,
+    pub(crate) source: RemoteCluster,
     /// Where `copy-tail` writes.
-    pub(crate) destination: Remote,
+    pub(crate) destination: RemoteCluster,
     /// Whether a job has waited for the copy in vain, so that the others need not wait as long.
     pub(crate) has_waited: AtomicBool,
-    /// The commits of this cluster's groups.
+    /// The commits of this cluster's consumer groups and share groups.
     pub(crate) commits: OnceCell<tail::Commits>,
 }
 
@@ -77,9 +84,9 @@ pub(crate) struct Job<'a> {
 }
 
 /// Removes its job from the table, also after a panic.
-struct Listed(Arc<Mirrors>, Key);
+struct JobTableGuard(Arc<Mirrors>, Key);
 
-impl Drop for Listed {
+impl Drop for JobTableGuard {
     fn drop(&mut self) {
         self.0.jobs.table().remove(&self.1);
     }
@@ -87,10 +94,10 @@ impl Drop for Listed {
 
 impl Jobs {
     fn table(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
-    fn ask(&self, key: &Key, now: Duration) -> Option<Finished> {
+    fn ask(&self, key: &Key, now: Duration) -> Option<ResultReceiver> {
         let mut table = self.table();
         let entry = table.get_mut(key)?;
         entry.asked_at = now;
@@ -165,7 +172,7 @@ fn start(mirrors: &Arc<Mirrors>, caller: Arc<Context>, key: &Key) -> Result<()> 
     });
     let run = shared.map(|(_, entry)| Arc::clone(&entry.run)).unwrap_or_else(|| {
         let remote = |source: &str| {
-            Remote::new(mirrors, source, (source == name).then_some(mirror.cluster_id.as_str()))
+            RemoteCluster::new(mirrors, source, (source == name).then_some(mirror.cluster_id.as_str()))
         };
         Arc::new(Run {
             name: name.clone(),
@@ -180,10 +187,10 @@ fn start(mirrors: &Arc<Mirrors>, caller: Arc<Context>, key: &Key) -> Result<()> 
     table.insert(key.clone(), Entry { run: Arc::clone(&run), asked_at: mirrors.effects().now(), finished });
     drop(table);
 
-    let listed = Listed(Arc::clone(mirrors), key.clone());
+    let listed = JobTableGuard(Arc::clone(mirrors), key.clone());
     mirrors.spawn(Box::pin(async move {
         let whole = listed;
-        let Listed(mirrors, key) = &whole;
+        let JobTableGuard(mirrors, key) = &whole;
         let working = async {
             let done = match record_copy(mirrors, &caller, &key.1.work).await {
                 Ok(()) => Job { mirrors, run: &run }.work(&key.1.work).await,

@@ -1,7 +1,15 @@
-//! Creates, pauses and deletes mirrors, and has channels copied anew.
+//! Answers an operator's requests to create, pause, resume, recopy and delete a mirror. *Recopy* deletes
+//! channels of the mirror, so that the mirror copies their topics again. This module also creates a mirror
+//! again after a restore.
 //!
-//! Each request looks at a current catalogue, and perhaps at the source. Then one entry of the catalogue makes the whole
-//! change in the caller's name. The tasks of the nodes carry it out.
+//! A crash in the middle of a request must not leave half a change. So each request first checks the current
+//! *catalogue* (the replicated metadata of the cluster), and perhaps the source. Then one raft entry changes
+//! the mirror and its channels together, in the caller's name. The background tasks of the nodes carry the
+//! change out.
+//!
+//! Three requests need further entries. A restore afterwards adds the names of the channels that the mirror has
+//! released, and the ACLs that it has copied. A resume first lets stopped logs retry. A creation that takes
+//! over existing channels also hands their commits and ACLs over to the mirror.
 
 use std::sync::Arc;
 
@@ -23,9 +31,9 @@ use crate::source::{check_name, printable};
 use crate::tail::receipts::{self, Receipt};
 use crate::{Mirrors, adoption, copies, refused};
 
-pub(crate) type Answered = Result<MirrorAnswer, ErrorReply>;
+pub(crate) type MirrorResult = Result<MirrorAnswer, ErrorReply>;
 
-pub(crate) async fn plan(mirrors: &Mirrors, name: &str, spec: &MirrorSpec, adopt: bool) -> Answered {
+pub(crate) async fn plan(mirrors: &Mirrors, name: &str, spec: &MirrorSpec, adopt: bool) -> MirrorResult {
     let mut plan = checked_plan(mirrors, name, spec, adopt).await?;
     if adopt && !plan.is_blocked() {
         let found = adoption::find(mirrors, &mirrors.client(name, Some(&plan.cluster_id)), spec).await?;
@@ -63,11 +71,11 @@ pub(crate) async fn create(
     name: &str,
     spec: MirrorSpec,
     adopt: bool,
-) -> Answered {
+) -> MirrorResult {
     let mut plan = checked_plan(mirrors, name, &spec, adopt).await?;
     let copies_rules = spec.acls;
     let created = !plan.is_blocked();
-    let mut found = adoption::Found::default();
+    let mut found = adoption::AdoptionCandidates::default();
     if created && adopt {
         let client = mirrors.client(name, Some(&plan.cluster_id));
         found = adoption::find(mirrors, &client, &spec).await?;
@@ -108,7 +116,7 @@ pub(crate) async fn restore(
     cluster_id: String,
     channels: &[(Generation, ChannelUuid)],
     memory: MirrorChange,
-) -> Answered {
+) -> MirrorResult {
     check_name(name)?;
     let catalogue = mirrors.current_catalogue().await?;
     let mut adopted = Vec::new();
@@ -130,7 +138,7 @@ pub(crate) async fn restore(
     Ok(following(&*change(mirrors, caller, name, id, memory).await?, name))
 }
 
-pub(crate) async fn pause(mirrors: &Mirrors, caller: &Context, name: &str, paused: bool) -> Answered {
+pub(crate) async fn pause(mirrors: &Mirrors, caller: &Context, name: &str, paused: bool) -> MirrorResult {
     let catalogue = mirrors.current_catalogue().await?;
     let id = named(&catalogue, name)?.id;
     // The halts end first, or their leaders would report them to the catalogue again.
@@ -167,7 +175,7 @@ pub(crate) async fn recopy(
     name: &str,
     topics: &[String],
     accept_loss: bool,
-) -> Answered {
+) -> MirrorResult {
     let catalogue = mirrors.current_catalogue().await?;
     let mirror = named(&catalogue, name)?;
     match mirror.state {
@@ -260,7 +268,7 @@ async fn broken<'a>(
 }
 
 /// A missing mirror is no error, so that the request can be repeated.
-pub(crate) async fn delete(mirrors: &Mirrors, caller: &Context, name: &str) -> Answered {
+pub(crate) async fn delete(mirrors: &Mirrors, caller: &Context, name: &str) -> MirrorResult {
     let catalogue = mirrors.current_catalogue().await?;
     if let Some(mirror) = catalogue.mirror(name) {
         change(mirrors, caller, name, mirror.id, MirrorChange::Delete).await?;

@@ -1,17 +1,21 @@
-//! The plan: what a new mirror would copy, and what would go wrong. It changes nothing on either side.
+//! The *plan* tells an operator in advance what a new mirror would copy, and what would go wrong. It changes
+//! neither cluster.
 //!
-//! It uses the translations of `sync`, so it lists exactly what that would leave out. A *blocker* is something that the
-//! mirror should copy and cannot. A *warning* is left out on purpose, or cannot be known. Each topic, group and
-//! user also gets a *verdict*: whether it will work after a promotion.
+//! The plan translates settings and ACLs with the code of `sync` (the task that copies them), so it lists the
+//! settings and ACLs that a running mirror would leave out. A *blocker* is something that the mirror should
+//! copy and cannot, and it prevents the creation of the mirror. A *warning* is something that the mirror leaves
+//! out on purpose, or cannot know. Each topic, consumer group, share group and user also gets a *verdict*:
+//! whether it will work after a *promotion*, which makes the copies writable for the clients.
 //!
 //! | file | checks |
 //! |---|---|
-//! | this one | topics, names, settings and permissions |
-//! | `readers` | groups |
+//! | this file | topics, names, settings, and the permissions of the mirror's user |
+//! | `readers` | consumer groups and share groups |
 //! | `access` | users, ACLs, encryption and revocations |
 //! | `deadline` | the time for the first copy of compacted topics |
 //! | `omissions` | what the mirror does not copy |
-//! | `capacity` | limits, disks, and the way from each node to each broker |
+//! | `verdicts` | no check: collects the verdicts |
+//! | `capacity` | limits, disks, and whether each node reaches each broker |
 
 mod access;
 mod capacity;
@@ -88,7 +92,7 @@ struct Planner<'a> {
     /// The free bytes of each node that has answered.
     disks: Vec<u64>,
     plan: MirrorPlan,
-    /// Those that are not about a single topic, group or user.
+    /// The problems that are not about a single topic, group or user.
     problems: Problems,
     verdicts: Verdicts,
 }
@@ -283,7 +287,7 @@ impl Planner<'_> {
         }
     }
 
-    fn check_values(&mut self, name: &str, wanted: &settings::Wanted) {
+    fn check_values(&mut self, name: &str, wanted: &settings::WantedSettings) {
         let mut verdict = self.verdicts.topic(name);
         for problem in wanted.problems(name) {
             verdict.warn(PlanOutcome::Unknown, "a setting is not copied as it is", problem);

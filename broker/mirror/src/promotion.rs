@@ -1,13 +1,22 @@
-//! Makes mirrored channels writable: a promotion with the source, or a failover without it.
+//! Makes mirrored channels writable: by a *promotion* if the source answers, or by a *failover* without the
+//! source.
 //!
-//! 1. The leader of the meta group checks that nothing would be left behind, and returns a hash of what it has seen.
-//! 2. The client waits, and asks again with this hash. The leader repeats all checks. A group with members prevents step 3,
-//!    but not the wait: Kafka lists a closed Streams application until its session ends.
-//! 3. If the hash is the same, one entry of the catalogue decides for all channels.
-//! 4. The groups make their logs writable and report their ends (`tidelog_state::mirrors`).
+//! A promotion must leave no record and no committed offset behind, but the mirror cannot stop the source's
+//! clients. So the promotion checks twice that the copies are complete, and that the source has not changed
+//! in between:
 //!
-//! No node remembers anything between the steps. So a crash before step 3 changes nothing, and the nodes finish after it.
-//! A failover begins at step 3.
+//! 1. The leader of the meta group checks that nothing would be left behind. It returns a hash of the
+//!    source's state.
+//! 2. The client waits, and asks again with this hash. The leader repeats all checks. A consumer group or
+//!    share group with members at the source prevents step 3. The leader still returns the hash in that case,
+//!    so the client's wait can already run. That saves time, because Kafka lists the members of a closed
+//!    Streams application until their sessions end.
+//! 3. If the hash is the same, one raft entry of the meta group decides the promotion for all channels.
+//! 4. The raft groups make their logs writable, and report the log ends (`tidelog_state::mirrors`).
+//!
+//! No node remembers anything between the steps. So a crash before step 3 leaves all channels mirrored, and
+//! after step 3 the nodes finish by themselves. A failover skips the checks and begins at step 3, so it may
+//! lose records. Unless the operator accepts that loss, the request only shows it.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +35,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::copies::{self, ClusterCopies};
 use crate::error::{MirrorError, place};
-use crate::lifecycle::{self, Answered, check_patterns, is_selected, next_epoch_base};
+use crate::lifecycle::{self, MirrorResult, check_patterns, is_selected, next_epoch_base};
 use crate::service::named;
 use crate::source::{Bound, Client, Metadata, SourceError, TopicPartition};
 use crate::status::{CONFIRMED_MS_MAX, Survey, lag_of};
@@ -40,7 +49,7 @@ pub(crate) async fn promote(
     name: &str,
     topics: &[String],
     seen: Option<u64>,
-) -> Answered {
+) -> MirrorResult {
     if !mirrors.leads(GroupId::META) {
         let leader = mirrors.broker.meta_leader().filter(|leader| *leader != mirrors.broker.node());
         return Err(BrokerError::from(ProposeError::not_leader(GroupId::META, leader)).into());
@@ -54,13 +63,15 @@ pub(crate) async fn promote(
 
     let mut obstacles = Obstacles::default();
     match Box::pin(selection.check(&mut obstacles)).await {
-        Ok(Some(Complete { hash, members, .. })) if !members.is_empty() => {
+        Ok(Some(PassedCheck { hash, members, .. })) if !members.is_empty() => {
             members.into_iter().for_each(|problem| obstacles.add(problem));
             let Obstacles { problems, more } = obstacles;
             return Ok(MirrorAnswer::OnlyMembers { seen: hash, problems, more });
         }
-        Ok(Some(Complete { hash, .. })) if seen.is_none() => return Ok(MirrorAnswer::Quiet { seen: hash }),
-        Ok(Some(Complete { hash, channels, .. })) if seen == Some(hash) => {
+        Ok(Some(PassedCheck { hash, .. })) if seen.is_none() => {
+            return Ok(MirrorAnswer::Quiet { seen: hash });
+        }
+        Ok(Some(PassedCheck { hash, channels, .. })) if seen == Some(hash) => {
             return selection.decide(caller, channels).await;
         }
         Ok(Some(_)) => obstacles.add(MirrorError::NotQuiet { name: name.to_owned() }.into()),
@@ -78,7 +89,7 @@ pub(crate) async fn fail_over(
     topics: &[String],
     gap: u64,
     accept_loss: bool,
-) -> Answered {
+) -> MirrorResult {
     if gap > GAP_MAX {
         return Err(MirrorError::GapTooLarge { gap }.into());
     }
@@ -130,10 +141,10 @@ impl Obstacles {
 }
 
 /// The result of a check at which the copies had all records and offsets.
-struct Complete {
+struct PassedCheck {
     /// A hash of the source's state.
     hash: u64,
-    /// The groups that still have members at the source.
+    /// The consumer groups and share groups that still have members at the source.
     members: Vec<MirrorProblem>,
     /// The decision.
     channels: Vec<PromotedChannel>,
@@ -145,7 +156,7 @@ struct Selection<'a> {
     name: &'a str,
     mirror: &'a Mirror,
     topics: &'a [String],
-    /// Those that are not promoted yet.
+    /// The channels that are not promoted yet.
     channels: Vec<(&'a Channel, &'a Link)>,
     copies: ClusterCopies,
 }
@@ -190,7 +201,7 @@ impl<'a> Selection<'a> {
         Box::new(status)
     }
 
-    async fn decide(&self, caller: &Context, channels: Vec<PromotedChannel>) -> Answered {
+    async fn decide(&self, caller: &Context, channels: Vec<PromotedChannel>) -> MirrorResult {
         let change = MirrorChange::Promote { channels, is_last: self.topics.is_empty() };
         let after = lifecycle::change(self.mirrors, caller, self.name, self.mirror.id, change).await?;
         let mut status = self.status(&after);
@@ -239,7 +250,7 @@ impl<'a> Selection<'a> {
     }
 
     /// `None` if there are `obstacles`.
-    async fn check(&self, obstacles: &mut Obstacles) -> Result<Option<Complete>, SourceError> {
+    async fn check(&self, obstacles: &mut Obstacles) -> Result<Option<PassedCheck>, SourceError> {
         let client = self.mirrors.client(self.name, Some(&self.mirror.cluster_id));
         let names: BTreeSet<String> = self.channels.iter().map(|(channel, _)| channel.name.clone()).collect();
         let mut ends = Vec::new();
@@ -254,7 +265,7 @@ impl<'a> Selection<'a> {
             }
         }
 
-        // The fences come first: an end that is read behind its fence is final.
+        // First find the topics that are read-only at the source. An end that is read after that is final.
         let fenced = fenced(&client, &names).await?;
         let source = client.metadata(None).await?;
         self.check_topics(&source, &names, obstacles);
@@ -288,7 +299,7 @@ impl<'a> Selection<'a> {
             self.promoted(channel, kind, 0, Some(&source))
         });
 
-        Ok(obstacles.problems.is_empty().then(|| Complete {
+        Ok(obstacles.problems.is_empty().then(|| PassedCheck {
             hash,
             members: groups.members,
             channels: promoted.collect(),

@@ -1,9 +1,13 @@
-//! Finds where a copy is less protected than its source. `plan` and `verify` both ask here.
+//! Finds where a copy is less protected than its source. Both `mirror plan`, before a mirror is created, and
+//! `mirror verify` use these checks.
 //!
-//! A mirror copies ACLs, but neither keys nor revocations. And it shares its cluster with other tenants, whose groups no rule
-//! of the source may open.
+//! A mirror copies ACLs, but neither encryption keys nor revocations of certificates. So this cluster may
+//! lack them. A mirror also shares its cluster with other tenants, and no ACL of the source may open their
+//! consumer groups or share groups. Such a group is *local*: it reads only channels that do not belong to the
+//! mirror.
 //!
-//! Not here: permissions that only this cluster grants (`verify::acls`), and how rules avoid local groups (`sync::rules`).
+//! Not here: permissions that only this cluster grants (`verify::acls`), and how copied rules avoid local
+//! groups (`sync::rules`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,7 @@
-//! For tests: a source in memory that can serve Kafka's recorded answers, and a real node that mirrors it.
+//! A source in memory for tests, so that they need no Kafka. It can serve answers that were recorded from a
+//! real Kafka.
+//!
+//! The fixture in this file starts a real node that mirrors the source.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -271,12 +274,12 @@ impl Script {
 
 /// The source. Its clones share the script.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Scripted {
+pub(crate) struct ScriptedSource {
     script: Arc<Mutex<Script>>,
     changed: watch::Sender<()>,
 }
 
-impl Scripted {
+impl ScriptedSource {
     /// Reads or changes the script. Waiting fetches then look again.
     pub(crate) fn with<T>(&self, change: impl FnOnce(&mut Script) -> T) -> T {
         let result = change(&mut self.script.lock().unwrap());
@@ -285,7 +288,7 @@ impl Scripted {
     }
 }
 
-impl Sources for Scripted {
+impl Sources for ScriptedSource {
     fn connect<'a>(
         &'a self,
         _: &'a str,
@@ -311,7 +314,7 @@ impl Sources for Scripted {
 
         let source = self.clone();
         let address = address.unwrap_or("broker:0").to_owned();
-        let link: Box<dyn Link> = Box::new(Connected { source, address, versions, session: None });
+        let link: Box<dyn Link> = Box::new(ScriptedLink { source, address, versions, session: None });
         Box::pin(std::future::ready(Ok(link)))
     }
 }
@@ -321,15 +324,15 @@ type Key = (String, ChannelUuid, i32);
 /// The partitions of a fetch session in their order, each with the last bounds that it was told.
 type Session = Vec<(Key, FetchPartition, Option<(i64, i64)>)>;
 
-struct Connected {
-    source: Scripted,
+struct ScriptedLink {
+    source: ScriptedSource,
     address: String,
     versions: Vec<ApiVersion>,
     /// `None` before the first fetch.
     session: Option<Session>,
 }
 
-impl Connected {
+impl ScriptedLink {
     async fn fetch(&mut self, request: &FetchRequest) -> FetchResponse {
         let fixed = {
             let mut script = self.source.script.lock().unwrap();
@@ -416,7 +419,7 @@ impl Connected {
     }
 }
 
-impl Link for Connected {
+impl Link for ScriptedLink {
     fn address(&self) -> &str {
         &self.address
     }
@@ -466,7 +469,7 @@ impl Link for Connected {
 
 /// A real node with the mirror [`NAME`]. Of the mirror's tasks, only the copier runs.
 pub(crate) struct Fixture {
-    pub(crate) source: Scripted,
+    pub(crate) source: ScriptedSource,
     pub(crate) mirrors: Arc<Mirrors>,
     _node: TestNode,
 }
@@ -483,7 +486,7 @@ impl Fixture {
 
     pub(crate) async fn start(rate: Option<u64>) -> Self {
         let (node, broker) = TestNode::start_with_broker().await;
-        let source = Scripted::default();
+        let source = ScriptedSource::default();
         source.with(|script| script.cluster_id = "first".to_owned());
 
         let mirrors = Mirrors::new(broker, node.handle(), Arc::new(source.clone()));
@@ -562,10 +565,11 @@ impl Fixture {
         loop {
             let asked = [LogFetch { log, offset, bytes_max: 1 << 20, any_replica: false, isolation }];
             let limits = FetchLimits { bytes_min: 0, bytes_max: 1 << 20, wait: Duration::ZERO };
-            let fetched = Box::pin(self.mirrors.broker.records().fetch_many(&asked, limits, &mut Unlimited))
-                .await
-                .remove(0)
-                .unwrap();
+            let fetched =
+                Box::pin(self.mirrors.broker.records().fetch_many(&asked, limits, &mut UnlimitedBudget))
+                    .await
+                    .remove(0)
+                    .unwrap();
             batches.extend(
                 fetched.batches.into_iter().map(|bytes| AnyBatch::parse(bytes, BatchLimits::CAP).unwrap()),
             );
@@ -590,9 +594,9 @@ impl Fixture {
     }
 }
 
-struct Unlimited;
+struct UnlimitedBudget;
 
-impl ResponseBudget for Unlimited {
+impl ResponseBudget for UnlimitedBudget {
     async fn grow(&mut self, _: usize) {}
 
     fn shrink(&mut self, _: usize) {}

@@ -1,12 +1,15 @@
-//! The mirrors of one node: what all modules share, their tasks, and one match from requests to modules.
+//! The entry point of this crate on a node. It starts the background tasks of mirrors, which copy the topics of
+//! other clusters, and passes each request to its module.
 //!
-//! The tasks own the service, and end when the broker begins to stop. They keep nothing that a restart needs.
+//! This file also holds the state that all modules of the
+//! crate share. The tasks own this state, and end when the broker begins to stop. They keep nothing that a
+//! restart needs.
 
 use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::select;
-use tidelog_broker::{Broker, BrokerError, Context, Effects, Later, MirrorService};
+use tidelog_broker::{BoxedFuture, Broker, BrokerError, Context, Effects, MirrorService};
 use tidelog_messages::protocol::{ErrorReply, MirrorAnswer, MirrorRequest};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
@@ -26,9 +29,9 @@ pub struct Mirrors {
     known_brokers: KnownBrokers,
     pub(crate) copier: copier::Copier,
     pub(crate) jobs: jobs::Jobs,
-    pub(crate) sync: sync::Shared,
-    pub(crate) status: status::Shared,
-    pub(crate) watch: watch::Shared,
+    pub(crate) sync: sync::RunningComparisons,
+    pub(crate) status: status::StatusMemory,
+    pub(crate) watch: watch::WatchRounds,
 }
 
 /// Starts the mirrors of a node whose own `broker` is attached to `handle`. They run until the broker begins to stop.
@@ -55,9 +58,9 @@ impl Mirrors {
             known_brokers: KnownBrokers::default(),
             copier: copier::Copier::default(),
             jobs: jobs::Jobs::default(),
-            sync: sync::Shared::default(),
-            status: status::Shared::default(),
-            watch: watch::Shared::default(),
+            sync: sync::RunningComparisons::default(),
+            status: status::StatusMemory::default(),
+            watch: watch::WatchRounds::default(),
             broker,
             handle,
             sources,
@@ -67,7 +70,7 @@ impl Mirrors {
     }
 
     /// Runs `task` until it ends, or the broker begins to stop.
-    pub(crate) fn spawn(&self, task: Later<()>) {
+    pub(crate) fn spawn(&self, task: BoxedFuture<()>) {
         let either = select(self.broker.stopped(), task);
         self.effects().executor.spawn(Box::pin(async move { drop(either.await) }));
     }
@@ -128,7 +131,7 @@ impl MirrorService for Mirrors {
         self: Arc<Self>,
         caller: Arc<Context>,
         request: MirrorRequest,
-    ) -> Later<Result<MirrorAnswer, ErrorReply>> {
+    ) -> BoxedFuture<Result<MirrorAnswer, ErrorReply>> {
         match request {
             MirrorRequest::Status { name, topics, partitions } => {
                 Box::pin(async move { status::answer(&self, name, &topics, partitions).await })

@@ -1,12 +1,17 @@
-//! The way to a source: a cluster that speaks Kafka's protocol.
+//! The client for a mirror's *source*, which is any cluster that speaks Kafka's protocol.
+//!
+//! The mirror must never read from a wrong cluster or wait forever, and tests must run without sockets. Three
+//! layers provide that:
 //!
 //! | layer | does |
 //! |---|---|
-//! | [`Sources`], [`Link`] | carry decoded messages. `tidelogd` implements them with files and sockets, tests without |
-//! | [`Connection`] | checks the id of the cluster before its first request, chooses versions, and ends each wait |
-//! | [`Client`] | keeps connections, finds leaders and coordinators, and asks the common questions |
+//! | [`Sources`], [`Link`] | They connect, and carry decoded messages. A server implements them with configuration files and sockets, and tests implement them in memory. |
+//! | [`Connection`] | It chooses the API versions, and limits the time of each request. |
+//! | [`Client`] | It checks the cluster id of each new connection, pools connections, and finds leaders and coordinators. It has the requests that several modules need. |
 //!
-//! A request names a source, and never an address. Addresses come from the source's file and from its own answers.
+//! A request to this node names a source, and never an address. So a client cannot choose where a node
+//! connects to. Addresses come from the file in which the operator has configured the source on the node, and
+//! from the source's own answers.
 //!
 //! Not here: retries, and what an answer means for a copy.
 
@@ -25,7 +30,7 @@ pub(crate) use client::KnownBrokers;
 pub use client::{Client, Metadata};
 pub use connection::{Connection, Question};
 pub use error::SourceError;
-pub use questions::{Bound, Committed, TopicPartition};
+pub use questions::{Bound, GroupOffsets, TopicPartition};
 
 /// Longest name of a source, in bytes.
 const NAME_BYTES_MAX: usize = 64;

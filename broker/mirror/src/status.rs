@@ -1,14 +1,18 @@
-//! The state of mirrors in the whole cluster, from the catalogue and the reports of the leaders.
+//! Tells operators how far each mirror is, from the replicated metadata and the reports of the logs' leaders.
 //!
-//! One unknown part makes its sum unknown, and the worst state wins. An answer needs neither a majority nor the source.
+//! The status must work during an outage, and must not look better than the truth. So it needs neither a
+//! majority nor the source. If the lag of one log is unknown, the lag of its channel and its mirror is
+//! unknown too. The worst state of the parts is the state of the whole.
 //!
-//! A copy is behind if it has not been complete for [`BEHIND`]. If nobody knows when it last was, that time counts from
-//! this node's first answer without it. So an election raises no alarm, and a silent stall does.
+//! A copy is *complete* up to a time if it has all records that the source had at that time. The copy is
+//! *behind* if that time is more than [`BEHIND`] ago. If no leader reports such a time, this node counts from
+//! the moment at which it first missed the time. So a short election raises no alarm, but a long silence does.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_messages::protocol::{
     CopyInfo, CopyState, ErrorReply, MIRROR_PROBLEMS_MAX, MirrorAnswer, MirrorConcern, MirrorConcernKind,
     MirrorLag, MirrorProblem, MirrorState, MirrorStatus, MirroredChannelStatus, PromotedLog, Promotion,
@@ -36,15 +40,15 @@ const CAUSES_MAX: usize = 5;
 /// Clocks of the nodes may differ by so much. A later time of completeness is unknown.
 const AHEAD_MS_MAX: i64 = 10_000;
 
-/// What the answers of one node share.
+/// What a node remembers from one status to the next.
 #[derive(Debug, Default)]
-pub(crate) struct Shared {
+pub(crate) struct StatusMemory {
     /// Since when a time of completeness is unknown, by the id of the mirror and the channel. [`Generation::ZERO`] stands for
     /// everything but records.
     unknown_since: Mutex<BTreeMap<(u64, Generation), Duration>>,
 }
 
-/// Keeps the times in [`Shared`] current. Otherwise a node that nobody has asked before would miss a long stall.
+/// Keeps the times in [`StatusMemory`] current. Otherwise a node that nobody has asked before would miss a long stall.
 pub(crate) async fn observe(mirrors: Arc<Mirrors>) {
     loop {
         mirrors.effects().sleep(OBSERVE_INTERVAL).await;
@@ -75,12 +79,10 @@ pub(crate) async fn answer(
         check_patterns(name, topics, &names)?;
     }
 
-    mirrors.status.unknown_since.lock().unwrap_or_else(PoisonError::into_inner).retain(
-        |(id, generation), _| {
-            catalogue.mirrors().any(|(_, mirror)| mirror.id == *id)
-                && (*generation == Generation::ZERO || catalogue.link(*generation).is_some())
-        },
-    );
+    mirrors.status.unknown_since.lock().retain(|(id, generation), _| {
+        catalogue.mirrors().any(|(_, mirror)| mirror.id == *id)
+            && (*generation == Generation::ZERO || catalogue.link(*generation).is_some())
+    });
 
     let survey = Survey { mirrors, catalogue: &catalogue, copies: &copies, partitions };
     let wanted = catalogue.mirrors().filter(|(found, _)| name.as_deref().is_none_or(|name| name == *found));
@@ -216,7 +218,7 @@ impl Survey<'_> {
 
     /// For how long each answer of this node has lacked the time of completeness.
     fn unknown_for(&self, mirror: &Mirror, generation: Generation, is_unknown: bool) -> Duration {
-        let mut since = self.mirrors.status.unknown_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.mirrors.status.unknown_since.lock();
         if !is_unknown {
             since.remove(&(mirror.id, generation));
             return Duration::ZERO;

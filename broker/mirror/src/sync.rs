@@ -1,19 +1,27 @@
-//! Copies everything but records: topics, partitions, settings, group offsets, queues and ACLs.
+//! Copies everything but records from a source: topics, partitions, settings, the offsets of consumer groups
+//! and share groups, and ACLs.
 //!
-//! The leader of the meta group compares both sides of each mirror every 5 s, and proposes only differences. A round
-//! stores no progress, so a new leader needs no hand-over. A problem stops only the topic or the group that it is about.
-//! But all group offsets wait for a copy that falls behind, because its topic may be the output of any group.
+//! Clients need all of these after a *promotion*, which makes the copies writable, and the source does not
+//! announce changes. So the leader of the meta group compares both clusters every 5 s, in a *round*, and
+//! proposes only the differences. A round stores no progress, so a new leader needs no hand-over.
+//!
+//! A problem with one topic, consumer group or share group stops only the copying of that topic or group. But
+//! all offsets wait while the records of a topic lag. Any consumer may write its results to that topic, and
+//! its offset must not arrive before these results. The offsets do not wait for a copy that is halted or has
+//! never been complete, or for a transaction that stays open for 30 s. If its results are there, a consumer can
+//! skip work after a failover (`positions`).
 //!
 //! | file | content |
 //! |---|---|
-//! | `visibility` | whether the source hides topics or groups |
+//! | `visibility` | finds out whether the source hides topics or groups |
 //! | `topics`, `settings` | new channels, more partitions, and their settings |
-//! | `groups` | reads the groups of the source |
-//! | `positions` | when their offsets may be stored, and those of consumer groups |
-//! | `queues` | the offsets and settings of share groups |
-//! | `rules` | ACLs |
+//! | `groups` | reads the consumer groups and share groups of the source |
+//! | `positions` | decides when the offsets of groups may be stored, and stores the offsets of consumer groups |
+//! | `queues` | stores the offsets and settings of share groups |
+//! | `rules` | translates and copies ACLs |
+//! | `problem` | what a round reports if it cannot copy something |
 //!
-//! Not here: records, and the halt of a copy (`copier`).
+//! Not here: copying records, and stopping a copy whose source differs (`copier`).
 
 pub(crate) mod groups;
 mod positions;
@@ -27,11 +35,12 @@ pub(crate) mod topics;
 pub(crate) mod visibility;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_messages::protocol::{MirrorProblem, MirrorState, SyncInfo};
 use tidelog_state::mirrors::Mirror;
 use tidelog_wire::ids::{GroupId, Term, TimestampMs};
@@ -46,12 +55,13 @@ use problem::{Problem, Problems};
 const ROUND_EVERY: Duration = Duration::from_secs(5);
 /// Another node looks this often whether it has become the leader.
 const LEADER_CHECK_EVERY: Duration = Duration::from_secs(1);
-/// One of so many rounds relies on no earlier one. It finds hidden topics, and groups that an operator has deleted here.
+/// Once in this many rounds, a round relies on no earlier round. It finds hidden topics, and groups that an
+/// operator has deleted here.
 const THOROUGH_EVERY: u64 = 60;
 
 /// The comparisons that this node runs, by mirror.
 #[derive(Debug, Default)]
-pub(crate) struct Shared(Mutex<BTreeMap<String, (Arc<Comparison>, SyncInfo)>>);
+pub(crate) struct RunningComparisons(Mutex<BTreeMap<String, (Arc<Comparison>, SyncInfo)>>);
 
 /// The comparison of one mirror in one term of the meta group.
 #[derive(Debug)]
@@ -90,14 +100,14 @@ impl Round<'_> {
     }
 }
 
-impl Shared {
+impl RunningComparisons {
     /// The result of the last round, if this node compares the mirror.
     pub(crate) fn report(&self, name: &str) -> Option<SyncInfo> {
         self.all().get(name).map(|(_, info)| info.clone())
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, (Arc<Comparison>, SyncInfo)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -195,12 +205,12 @@ async fn compare(
     Ok(Box::pin(positions::sync(&round, &mut memory.positions, problems)).await)
 }
 
-/// The groups that have offsets in the topics of a promotion.
+/// The consumer groups and share groups that have offsets in the topics of a promotion.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct LastOffsets {
     /// A hash of these offsets.
     pub(crate) hash: u64,
-    /// The groups that have members at the source, and so may commit again.
+    /// The consumer groups and share groups that have members at the source, and so may commit again.
     pub(crate) members: Vec<MirrorProblem>,
 }
 

@@ -1,14 +1,21 @@
-//! `mirror copy-tail`: produces the committed records that only this cluster has to another one.
+//! `mirror copy-tail`: produces the committed records that only this cluster has to another cluster.
+//!
+//! A *mirror* copies the topics of a *source* cluster, and a *promotion* or a failover makes the copies
+//! writable. Afterwards one cluster has records that the other cluster lacks. They would be lost if the clients
+//! returned, or if the channel were copied anew. These records are the *tail* of a channel:
 //!
 //! | channel | its tail |
 //! |---|---|
-//! | promoted | the records behind the promotion point |
-//! | matching, and created after the promotion | all its records |
-//! | halted, or read-only and not adopted; only with a prefix | the records that the mirror's source lacks at their offsets |
+//! | It was promoted. | The records after the last copied record. |
+//! | It matches the mirror's patterns, and was created after the promotion. | All its records. |
+//! | It matches the mirror's patterns, but the mirror has stopped copying it because of a fault, or could not continue it. | The records that the source lacks at their offsets. They are copied only with `--prefix`, to a topic with another name. |
 //!
-//! A record keeps its partition, order, time, key, value and headers. `records` reads the tail, `writer` writes each
-//! record once, and `groups` translates offsets. `receipts` tells what a run has done. `failback` checks that the clients can return.
-//! This is the only part of the mirror that writes to another cluster.
+//! A record keeps its partition, order, time, key, value and headers. This is the only part of the mirror
+//! that writes to another cluster.
+//!
+//! `records` reads the tail, `writer` writes each record once, and `groups` translates the offsets of
+//! consumer groups and share groups. `receipts` records what a run has done. `failback` checks that the
+//! clients can return.
 
 pub(crate) mod failback;
 mod groups;
@@ -26,7 +33,7 @@ use tidelog_state::mirrors::LogMode;
 use tidelog_wire::ids::{LogId, Offset};
 
 use crate::Mirrors;
-use crate::jobs::sides::{self, Remote, RemotePartition, Side, retried};
+use crate::jobs::sides::{self, RemoteCluster, RemotePartition, Side, retried};
 use crate::jobs::{Job, JobError, Result};
 pub(crate) use groups::Commits;
 use receipts::Receipt;
@@ -72,7 +79,7 @@ fn beginning(mirrors: &Mirrors, channel: &Channel, log: LogId) -> Result<(u64, u
 
 /// The partition of `log` at the source. It has none if this cluster has created it shortly before a failover.
 async fn counterpart<'a>(
-    source: &'a Remote,
+    source: &'a RemoteCluster,
     channel: &Channel,
     log: LogId,
 ) -> Result<Option<RemotePartition<'a>>> {
@@ -92,7 +99,7 @@ pub(crate) async fn copy(job: Job<'_>, log: LogId, prefix: &str, result: &mut Lo
         .channel_of(log.generation)
         .and_then(|channel| Some((channel, kind(&catalogue, name, channel, prefix)?)));
     let (channel, kind) =
-        found.ok_or_else(|| JobError::Gone { what: format!("tail of log {log} in mirror `{name}`") })?;
+        found.ok_or_else(|| JobError::Gone { what: format!("tail of {log:#} in mirror `{name}`") })?;
 
     // The mode comes before the bounds. So the end of a log that is not writable is final.
     let marks = job.mirrors.handle.readers().mirror_marks(log);

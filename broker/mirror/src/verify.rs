@@ -1,14 +1,22 @@
-//! `mirror verify`: reads both sides again, and names the first difference of each partition.
+//! `mirror verify`: reads a source and its copy again, and names the first difference in each partition.
 //!
-//! It uses no code of the copier or of the sync, so it can find their mistakes. For one log:
+//! Operators need evidence that a copy is right before they rely on it. This module has its own logic, apart
+//! from `copier` and `sync`, which have made the copy. So it can find their mistakes. Producers may write to
+//! the source meanwhile. For one log:
 //!
 //! 1. It notes the bounds of the source, and waits a moment until the copy has reached them.
-//! 2. It notes the bounds of the copy, and then those of the source again. Ends only rise. So the copy must end
-//!    between the two readings, however fast the source is written. The log start of Kafka can fall.
-//! 3. It compares the batches up to the copy's end, or up to the promotion point: see `batches` and `keys`.
-//! 4. If all is equal, the log is no longer `unproven`. A difference halts it, until a later run finds none.
+//! 2. It notes the bounds of the copy, and then the bounds of the source again. Ends only rise. So the copy
+//!    must end between the source's two ends, however fast the source is written. Kafka's log start, in
+//!    contrast, can fall.
+//! 3. It compares the batches up to the copy's end, or up to the last copied record if the log has become
+//!    writable: see `batches` and `keys`. For such a log, `returned` also checks the later records of the
+//!    source.
+//! 4. If all is equal, the log loses the mark *unproven*, which says that it may have missed a tombstone. A
+//!    difference *halts* the log: the copying stops until a later run finds no difference. A writable log is
+//!    not changed.
 //!
-//! `rest` compares everything else.
+//! `rest` compares topics, settings, the offsets of consumer groups and share groups, ACLs, encryption and
+//! revoked certificates.
 
 pub(crate) mod acls;
 mod batches;
@@ -55,7 +63,7 @@ async fn compare(job: Job<'_>, log: LogId, result: &mut LogResult) -> Result<()>
     let catalogue = job.mirrors.catalogue();
     let link = catalogue.link(log.generation).filter(|link| link.mirror == job.run.name);
     let Some((channel, link)) = catalogue.channel_of(log.generation).zip(link) else {
-        return Err(JobError::Gone { what: format!("log {log} in mirror `{}`", job.run.name) });
+        return Err(JobError::Gone { what: format!("{log:#} in mirror `{}`", job.run.name) });
     };
 
     if link

@@ -1,18 +1,26 @@
-//! Looks for records that a promotion has left behind at the source, until the mirror is deleted.
+//! A *promotion* or a failover makes a mirror's copies writable, and ends the copying. This module then looks
+//! for records that are left behind at the source cluster, until the mirror is deleted.
 //!
-//! The leader of the meta group compares the source's ends with the promotion points, and stores what it finds. So a
-//! finding outlasts the source. A source that is down is no finding, because operators switch it off in the end.
+//! A forgotten producer may still write to the source, and no consumer of this cluster would see its records.
+//! So every 5 s, the leader of the meta group compares the source's log ends with the ends of the copied
+//! records. It stores what it finds in the replicated metadata, so the warning stays after the source is
+//! switched off.
 //!
-//! On the way back, the source mirrors this cluster, and its ends rise with our own records. Such a partition says that
-//! it is mirrored, and has taken an epoch above ours. It is no finding either. Nor are the records of `copy-tail`, and those
-//! of the clients that have moved back after it.
+//! These cases cause no such warning:
+//!
+//! - The source is down. Operators switch it off in the end.
+//! - The source now mirrors this cluster, so its ends rise with our own records. Such a partition says that
+//!   it is mirrored, and has a leader epoch above ours.
+//! - The records come from `mirror copy-tail`, which sends this cluster's new records back, or from clients
+//!   that have moved back after `copy-tail`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_messages::kafka::ApiKey;
 use tidelog_messages::protocol::{ErrorReply, MirrorProblem, MirrorState, SyncInfo};
 use tidelog_state::channels::check_name;
@@ -30,21 +38,21 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The last round of each mirror, by id.
 #[derive(Debug, Default)]
-pub(crate) struct Shared(Mutex<BTreeMap<u64, SyncInfo>>);
+pub(crate) struct WatchRounds(Mutex<BTreeMap<u64, SyncInfo>>);
 
-impl Shared {
+impl WatchRounds {
     pub(crate) fn report(&self, id: u64) -> Option<SyncInfo> {
         self.lock().get(&id).cloned()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, SyncInfo>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
 /// What a partition of the source may have.
 #[derive(Clone, Copy)]
-enum Expected {
+enum ExpectedContent {
     /// The records below `end`, which are copied to `log` or were reported before. It `may_follow` us if its epoch is above ours.
     UpTo { log: LogId, end: Offset, may_follow: bool },
     /// No record, because it has no copy.
@@ -98,7 +106,7 @@ async fn look(
     let all: Vec<TopicPartition> = expected.keys().cloned().collect();
     let without_copy: Vec<_> = expected
         .iter()
-        .filter(|(_, one)| matches!(one, Expected::Nothing))
+        .filter(|(_, one)| matches!(one, ExpectedContent::Nothing))
         .map(|(key, _)| key.clone())
         .collect();
     let found = client.offsets(&source, &all, Bound::LogEnd).await;
@@ -109,8 +117,8 @@ async fn look(
     for (key, found) in found {
         let Some(expected) = expected.get(&key).copied() else { continue };
         let allowed = match expected {
-            Expected::UpTo { end, .. } => Ok(end.get()),
-            Expected::Nothing => starts.remove(&key).unwrap_or(Ok(0)),
+            ExpectedContent::UpTo { end, .. } => Ok(end.get()),
+            ExpectedContent::Nothing => starts.remove(&key).unwrap_or(Ok(0)),
         };
         match (found, allowed) {
             (Ok(found), Ok(allowed)) => {
@@ -128,9 +136,9 @@ async fn look(
 
     for (key, expected, found) in suspects {
         match (expected, mirrored.get(&key)) {
-            (Expected::UpTo { log, may_follow: false, .. }, _)
-            | (Expected::UpTo { log, .. }, Some(false)) => ends.push((log, found)),
-            (Expected::Nothing, Some(false)) => drop(topics.insert(key.0)),
+            (ExpectedContent::UpTo { log, may_follow: false, .. }, _)
+            | (ExpectedContent::UpTo { log, .. }, Some(false)) => ends.push((log, found)),
+            (ExpectedContent::Nothing, Some(false)) => drop(topics.insert(key.0)),
             (_, Some(true)) => {}
             (_, None) => {
                 failure =
@@ -153,8 +161,8 @@ async fn unexplained(
     mirrors: &Mirrors,
     catalogue: &Catalogue,
     source: &Metadata,
-    suspects: Vec<(TopicPartition, Expected, Range<u64>)>,
-) -> (Vec<(TopicPartition, Expected, Offset)>, Option<ErrorReply>) {
+    suspects: Vec<(TopicPartition, ExpectedContent, Range<u64>)>,
+) -> (Vec<(TopicPartition, ExpectedContent, Offset)>, Option<ErrorReply>) {
     let log_of = |key: &TopicPartition| {
         let channel = catalogue.channel(&key.0)?;
         let partition = Partition(key.1.cast_unsigned());
@@ -186,7 +194,7 @@ fn expectations(
     name: &str,
     mirror: &Mirror,
     source: &Metadata,
-) -> BTreeMap<TopicPartition, Expected> {
+) -> BTreeMap<TopicPartition, ExpectedContent> {
     let mut all = BTreeMap::new();
     for (topic_name, topic) in
         source.topics.iter().filter(|(name, topic)| !topic.is_internal && check_name(name).is_ok())
@@ -207,16 +215,18 @@ fn expectations(
             let expected = match copied {
                 // The promotion point is final only once the log has reported.
                 Some((channel, known)) => {
-                    known.first_new.and(known.end.max(known.source_written)).map(|end| Expected::UpTo {
-                        log: LogId {
-                            generation: channel.generation,
-                            partition: Partition(index.cast_unsigned()),
-                        },
-                        end,
-                        may_follow: partition.leader_epoch > channel.epoch_base,
+                    known.first_new.and(known.end.max(known.source_written)).map(|end| {
+                        ExpectedContent::UpTo {
+                            log: LogId {
+                                generation: channel.generation,
+                                partition: Partition(index.cast_unsigned()),
+                            },
+                            end,
+                            may_follow: partition.leader_epoch > channel.epoch_base,
+                        }
                     })
                 }
-                None => (!mirror.left_behind.contains(topic_name)).then_some(Expected::Nothing),
+                None => (!mirror.left_behind.contains(topic_name)).then_some(ExpectedContent::Nothing),
             };
             all.extend(expected.map(|expected| ((topic_name.clone(), index), expected)));
         }

@@ -1,11 +1,15 @@
-//! The login of a browser: the authorization code flow with PKCE (OpenID Connect Core 3.1, RFC 7636).
+//! Logs a browser in to the web console through an OpenID Connect provider. It uses the authorization code flow
+//! with PKCE (OpenID Connect Core 3.1, RFC 7636).
 //!
-//! 1. [`Console::begin`] gives the browser a cookie, and sends it to the provider. The cookie has a time, a random number
-//!    and the page to return to.
-//! 2. `state`, `nonce` and the verifier are HMACs of that cookie, with a key that only this process has. So the node stores
-//!    nothing for a visitor, and `state` is the signature of the cookie.
-//! 3. [`Console::finish`] exchanges the code for an ID token, whose audience is the client id. If that lacks the user or the
-//!    roles, it asks `userinfo`. It keeps no token.
+//! Anybody can begin a login, so a node must not store anything for a visitor. Instead the browser keeps the
+//! state in a cookie:
+//!
+//! 1. [`Console::begin`] gives the browser the cookie, and sends the browser to the provider. The cookie has
+//!    a time, a random number and the page to return to.
+//! 2. `state`, `nonce` and the PKCE verifier are HMACs of that cookie, with a key that only this process has.
+//!    So the node can compute them again, and `state` is the signature of the cookie.
+//! 3. [`Console::finish`] exchanges the code for an ID token, whose audience is the client id. If the token
+//!    lacks the user or the roles, the node asks the provider's `userinfo`. The node keeps no token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +24,7 @@ use url::{Url, form_urlencoded};
 
 use crate::error::{Error, quoted};
 use crate::http::{Discovery, Request, in_time};
-use crate::token::{Claims, Unverified};
+use crate::token::{Claims, UnverifiedToken};
 use crate::{Login, Provider};
 
 /// Longest time for a login at the provider.
@@ -41,7 +45,7 @@ pub struct ConsoleSettings {
     pub scopes: Vec<String>,
 }
 
-type Discovered = Result<Arc<Discovery>, String>;
+type DiscoveryResult = Result<Arc<Discovery>, String>;
 
 /// The logins of browsers at one node.
 #[derive(Debug)]
@@ -49,11 +53,11 @@ pub struct Console {
     provider: Arc<Provider>,
     settings: ConsoleSettings,
     key: hmac::Key,
-    discovery: Mutex<Option<(Instant, Discovered)>>,
+    discovery: Mutex<Option<(Instant, DiscoveryResult)>>,
 }
 
-/// What a browser gets for its way to the provider.
-pub struct Begun {
+/// The redirect and the cookie with which a browser goes to the provider.
+pub struct LoginRedirect {
     /// The provider's page for the login.
     pub address: String,
     /// The value of a cookie, which [`Console::finish`] needs.
@@ -81,7 +85,7 @@ impl Console {
     }
 
     /// Begins a login that leads to the page `next`. `random` must be different in each login.
-    pub async fn begin(&self, next: &str, random: u128) -> Result<Begun, Error> {
+    pub async fn begin(&self, next: &str, random: u128) -> Result<LoginRedirect, Error> {
         let discovery = self.discover().await?;
         let address = discovery.authorization_endpoint.as_ref().and_then(|url| Url::parse(url).ok());
         let mut address = address.ok_or_else(|| failed("it has no `authorization_endpoint`".to_owned()))?;
@@ -105,7 +109,7 @@ impl Console {
             .append_pair("nonce", &self.derive("nonce", &cookie))
             .append_pair("code_challenge", &BASE64.encode(challenge))
             .append_pair("code_challenge_method", "S256");
-        Ok(Begun { address: address.into(), cookie })
+        Ok(LoginRedirect { address: address.into(), cookie })
     }
 
     /// Completes the login of a browser that returns with this `query`. Also returns the page `next`.
@@ -122,7 +126,7 @@ impl Console {
         let code = field("code").ok_or_else(no_code)?;
         let discovery = self.discover().await?;
         let tokens = self.exchange(&discovery, cookie, code).await.map_err(failed)?;
-        let id_token = Unverified::parse(&tokens.id_token)?;
+        let id_token = UnverifiedToken::parse(&tokens.id_token)?;
         let mut claims = self.provider.claims(id_token, &self.settings.client_id).await?;
 
         if claims.text("nonce")? != self.derive("nonce", cookie) {

@@ -1,4 +1,6 @@
-//! Why a login has failed. Logs and clients get these texts, so none has a token or a secret.
+//! The reasons why a login with a token has failed.
+//!
+//! Logs and clients get these texts, so no text contains a token or a secret.
 
 use tidelog_wire::codes::Coded;
 

@@ -1,7 +1,8 @@
-//! Requests to the provider, and its discovery document.
+//! Sends requests to an OpenID Connect provider, and reads its discovery document.
 //!
-//! Each request has TLS or stays on this machine. Its time and the size of its answer have limits. An error quotes only
-//! the code of an OAuth error, because an answer may have a token.
+//! These requests carry secrets, and their answers decide who may log in. So each request uses TLS, or stays
+//! on this machine. The duration of a request and the size of its answer have limits. An answer may contain a
+//! token, so an error quotes only the code of an OAuth error.
 
 use std::time::Duration;
 

@@ -1,15 +1,23 @@
-//! Several issuers of tokens, which must not be able to name each other's users or roles.
+//! Keeps several issuers of tokens apart, so that one issuer cannot log somebody in as a user or role of
+//! another issuer.
 //!
-//! 1. The claim `iss` chooses the issuer. Only its keys, its audience and its claims count for the token.
-//! 2. Each issuer has a prefix for users, and one for roles. A name belongs to the issuer with the longest prefix that fits it.
-//! 3. A token with a name of another issuer is refused. Dropping the role instead could escape a denial.
+//! 1. An *issuer* is an OpenID Connect provider that signs tokens. The token's claim `iss` chooses the issuer.
+//!    Only that issuer's keys, audience and names of claims count for the token.
+//! 2. The node puts a prefix of the issuer before each user name in a token, and another prefix before each
+//!    role. A name belongs to the issuer with the longest prefix that fits it.
+//! 3. A token with a name of another issuer is refused. If the node only dropped such a role, the user could
+//!    escape a denial for the role.
 //!
-//! Not here: that issuers and prefixes differ from each other (the configuration of `tidelog-server`).
+//! For example, with the prefixes `sso-` and `sso-ci-`, the first issuer cannot give out the name
+//! `sso-ci-build`.
+//!
+//! Not here: the check that issuers and prefixes differ from each other (the configuration of
+//! `tidelog-server`).
 
 use std::sync::Arc;
 
 use crate::error::{Error, quoted};
-use crate::token::Unverified;
+use crate::token::UnverifiedToken;
 use crate::{Login, Provider};
 
 /// The names of users, or of roles, that one issuer may give.
@@ -51,7 +59,7 @@ pub struct Issuers(pub Vec<Arc<Provider>>);
 impl Issuers {
     /// Turns a token into a login, by the rules of its issuer. Waits for at most 8 s if its key is unknown.
     pub async fn verify(&self, token: &str) -> Result<Login, Error> {
-        let token = Unverified::parse(token)?;
+        let token = UnverifiedToken::parse(token)?;
         self.provider(token.claims.text("iss")?)?.login(token).await
     }
 

@@ -1,11 +1,15 @@
-//! The provider's keys, and how long each is trusted.
+//! The public keys of an OpenID Connect provider, and how long a node trusts each key.
 //!
-//! | the newest key set | a key is trusted, from the last set that had it, for |
+//! Logins must survive an outage of the provider, but a key that the provider has withdrawn must soon stop
+//! working. So the time of trust counts from the last fetched key set that had the key:
+//!
+//! | the newest key set | the key is trusted for |
 //! |---|---|
-//! | has the key | [`TRUSTED_FOR`], so that logins survive an outage of the provider |
-//! | lacks it | [`REFRESH_EVERY`]: until a regular refresh would have found that |
+//! | has the key | [`TRUSTED_FOR`], so that logins survive an outage |
+//! | lacks the key | [`REFRESH_EVERY`], the time after which a regular refresh would have noticed the withdrawal anyway |
 //!
-//! So the first token of a new key does not end the tokens of the old one. A node stores this type as JSON. It has only
+//! The first token of a new key causes an early fetch. If the fetched set lacks the old key, the old key still
+//! works until the next regular refresh would have been due. A node stores the keys as JSON, which has only
 //! public keys.
 
 use std::time::Duration;
@@ -17,12 +21,12 @@ use serde_json::Value;
 
 use crate::Settings;
 use crate::signatures::{ALGORITHMS, is_signed};
-use crate::token::Unverified;
+use crate::token::UnverifiedToken;
 
 pub(crate) const REFRESH_EVERY: Duration = Duration::from_secs(300);
 pub(crate) const TRUSTED_FOR: Duration = Duration::from_secs(24 * 3600);
 const KEYS_MAX: usize = 256;
-/// Most signatures that one token costs. One without a key id fits many keys.
+/// Most signatures that one token costs. A token without a key id fits many keys.
 const TRIED_MAX: usize = 8;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -95,7 +99,7 @@ impl Keys {
         self.keys.iter().any(|key| key.is_trusted(now))
     }
 
-    pub(crate) fn check(&self, token: &Unverified<'_>, now: Duration) -> Signature {
+    pub(crate) fn check(&self, token: &UnverifiedToken<'_>, now: Duration) -> Signature {
         let is_named = |key: &&Key| token.key_id.is_none() || key.jwk.common.key_id == token.key_id;
         let named = || self.keys.iter().filter(is_named).filter(|key| key.is_trusted(now));
         let mut fitting = named().filter_map(|key| key_for(&key.jwk, token.algorithm)).take(TRIED_MAX);

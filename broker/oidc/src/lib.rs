@@ -1,15 +1,17 @@
-//! Logins with the tokens of OpenID Connect providers.
+//! Lets users log in with the tokens of OpenID Connect (OIDC) providers, so that they need no password in the
+//! cluster.
 //!
-//! [`Issuers::verify`] turns a signed token into a [`Login`]. [`Console`] gets such a token for a browser, and checks it
-//! with the same code. HTTP, files and the wall clock come from an [`Environment`], and timers from tokio.
+//! [`Issuers::verify`] turns a signed token into a [`Login`]. [`Console`] gets such a token for a browser,
+//! and checks it with the same code. HTTP, files and the wall clock come from an [`Environment`], and timers
+//! from tokio.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `issuers` | chooses the provider of a token, and keeps the names of providers apart |
+//! | `issuers` | chooses the provider of a token, and keeps the user names and roles of different providers apart |
 //! | `token` | the parts of a token, and the rules for its claims |
 //! | `keys` | the provider's keys, and how long each is trusted |
 //! | `signatures` | gives `jsonwebtoken` the algorithms of `ring` |
-//! | `provider` | fetches and stores the keys; lets a login wait for a new one |
+//! | `provider` | fetches and stores the keys; lets a login wait for a new key |
 //! | `http` | requests to the provider, and its discovery document |
 //! | `console` | the authorization code flow |
 //!
@@ -34,7 +36,7 @@ use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::time::Duration;
 
-pub use console::{Begun, Console, ConsoleSettings, FLOW_MAX};
+pub use console::{Console, ConsoleSettings, FLOW_MAX, LoginRedirect};
 pub use error::Error;
 pub use http::{ANSWER_BYTES_MAX, Answer, Request, is_private_url};
 pub use issuers::{Issuers, Namespace};
@@ -73,7 +75,8 @@ pub struct Login {
 /// The result of an effect, or why it has failed.
 pub type Effect<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
 
-/// All effects. The caller limits their time. No error may quote a request or a secret.
+/// The clock, network and files that this crate uses. The crate limits the time of each call. No error may
+/// quote a request or a secret.
 pub trait Environment: std::fmt::Debug + Send + Sync {
     /// The time since 1970.
     fn now(&self) -> Duration;

@@ -1,10 +1,14 @@
-//! Verifies tokens, and keeps the keys for that current.
+//! Verifies the tokens of one provider, and keeps the provider's keys current.
 //!
-//! 1. A node begins with the keys that it has stored, so it needs no provider for its start.
-//! 2. One task fetches the keys: regularly, after a failure, and when a token fits none of them. It pauses after each
-//!    fetch, so forged tokens cannot flood the provider.
-//! 3. The login with the unknown key waits. It is refused only if a fetch succeeds that began after its arrival. Any
-//!    other end is undecided, because clients give up after a refusal.
+//! A provider may be down, and may begin to sign with a new key at any time. Neither should make a node
+//! refuse a valid token:
+//!
+//! 1. A node begins with the keys that it has stored. So it can start while the provider is down.
+//! 2. One task fetches the keys: regularly, after a failure, and when a token fits no known key or has an
+//!    invalid signature. The task pauses after each fetch, so forged tokens cannot flood the provider.
+//! 3. A login with an unknown key waits. It is refused only after a successful fetch that began after the login
+//!    arrived. If the wait ends in any other way, the error says that the node could not check the token. The
+//!    client then retries, whereas it would give up after a refusal.
 
 use std::time::Duration;
 
@@ -16,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use crate::error::{Error, quoted};
 use crate::http::{Discovery, Request, in_time};
 use crate::keys::{Keys, REFRESH_EVERY, Signature};
-use crate::token::{Claims, Unverified};
+use crate::token::{Claims, UnverifiedToken};
 use crate::{Environment, Login, Settings};
 
 const FETCH_PAUSE: Duration = Duration::from_secs(5);
@@ -75,15 +79,15 @@ impl Provider {
 
     /// Turns a token into a login. Waits for at most 8 s if its key is unknown.
     pub async fn verify(&self, token: &str) -> Result<Login, Error> {
-        self.login(Unverified::parse(token)?).await
+        self.login(UnverifiedToken::parse(token)?).await
     }
 
-    pub(crate) async fn login(&self, token: Unverified<'_>) -> Result<Login, Error> {
+    pub(crate) async fn login(&self, token: UnverifiedToken<'_>) -> Result<Login, Error> {
         self.claims(token, &self.settings.audience).await?.login(&self.settings, self.environment.now())
     }
 
     /// The claims of a valid token for `audience`.
-    pub(crate) async fn claims(&self, token: Unverified<'_>, audience: &str) -> Result<Claims, Error> {
+    pub(crate) async fn claims(&self, token: UnverifiedToken<'_>, audience: &str) -> Result<Claims, Error> {
         token.claims.check(&self.settings.issuer, audience, self.environment.now())?;
         let mut changes = self.state.subscribe();
         let mut verdict = None;

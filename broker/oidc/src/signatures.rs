@@ -1,6 +1,9 @@
-//! Gives `jsonwebtoken` the algorithms of `ring`, so that the process has one library for cryptography.
+//! Verifies the signatures of tokens. It gives `jsonwebtoken` the algorithms of `ring`, so that the process
+//! needs only one library for cryptography.
 //!
-//! Each algorithm takes only keys of its own family. There is no HMAC, so a public key can never serve as a secret.
+//! A token names its own algorithm, so a forger could name HMAC and use a public key as the secret (RFC 8725,
+//! section 2.1). To prevent that, there is no HMAC here, and each algorithm takes only keys of its own
+//! family.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::ErrorKind;

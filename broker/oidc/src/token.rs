@@ -1,7 +1,8 @@
-//! The parts of a token, and the rules for its claims.
+//! Parses a JSON Web Token (RFC 7519), and checks its claims.
 //!
-//! Issuer, audience and times are checked before the signature. So a token of another provider gets its real reason, and
-//! causes no request for keys. These checks can only refuse. The header never chooses where keys come from.
+//! A token for another provider should fail with its real reason, and should cause no request for keys. So
+//! issuer, audience and times are checked before the signature. That is safe, because these checks can only
+//! refuse a token. The token's header never chooses where keys come from.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +23,7 @@ const MISSING: &str = "is missing";
 const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 
 /// A token whose signature nobody has checked yet.
-pub(crate) struct Unverified<'a> {
+pub(crate) struct UnverifiedToken<'a> {
     pub(crate) text: &'a str,
     pub(crate) algorithm: Algorithm,
     pub(crate) key_id: Option<String>,
@@ -32,7 +33,7 @@ pub(crate) struct Unverified<'a> {
 /// A JSON object.
 pub(crate) struct Claims(pub(crate) Value);
 
-impl<'a> Unverified<'a> {
+impl<'a> UnverifiedToken<'a> {
     pub(crate) fn parse(text: &'a str) -> Result<Self, Error> {
         let malformed = |found| Error::Malformed { found };
         if text.len() > TOKEN_BYTES_MAX {

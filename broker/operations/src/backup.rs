@@ -1,18 +1,26 @@
-//! Takes and lists backups.
+//! Takes and lists backups. A backup is a named point in the archive that has everything acknowledged before
+//! it began.
 //!
-//! The nodes do the work of a backup, so the command that takes one needs no access to the store:
-//! 1. It asks which data groups are in use. Their leaders copy the positions of all readers, and then the ends of all
-//!    logs (`barrier`).
-//! 2. It asks each leader to save the first copy, and then the second one with its segments. A new leader has no copy,
-//!    and saves a later state. So does a group that has split. Then the command begins again, and finds most segments in the store.
-//! 3. It gives their results to the leader of the meta group, which completes the backup.
+//! The raft groups run independently, but a backup must not tear a transaction, or have a reader's position
+//! without the reader's results. The nodes do the work, so the command needs no access to the store:
 //!
-//! A barrier needs apply version 2. Without that, the leaders make no copies, and save their current state. The order of
-//! step 2 is enough then, because there are no transactions.
+//! 1. The command asks which data groups (raft groups with logs) are in use. In a *barrier*, their leaders copy
+//!    their state twice: first for the positions of all readers, and then for the ends of all logs (`barrier`).
+//! 2. It asks each leader to save the first copy, and then the second copy with its segments. A new leader has
+//!    no copy, and saves a later state. So does a raft group that has split, that is, given logs to a new raft
+//!    group. Then the command begins again, and finds most segments in the store already.
+//! 3. It gives the results to the leader of the meta group (the raft group that stores the list of channels).
+//!    That leader completes the backup.
 //!
-//! Every request is safe to repeat. So a slow or lost answer ends no backup: only the time without progress does.
+//! A barrier needs apply version 2, the version of the replicated rules that has transactions. Below that
+//! version, the leaders make no copies, and save their current state. The order of step 2 is enough then,
+//! because there are no transactions.
 //!
-//! [`list`] uses the store directly, so it also works after the cluster is lost. [`schedule`] takes backups inside a node.
+//! Every request is safe to repeat. So a slow or lost answer does not end a backup. The backup fails after a
+//! long time without progress, if a node refuses or fails a step, or after too many failed barriers.
+//!
+//! [`list`] uses the store directly, so it also works after the cluster is lost. [`schedule`] takes backups
+//! inside a node.
 //!
 //! Not here: what the nodes check (`tidelog_node::maintenance`).
 
@@ -21,10 +29,10 @@ pub mod list;
 pub mod schedule;
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fastrand::Rng;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_archive::ArchiveId;
 use tidelog_messages::protocol::{BackupProgress, BackupStep, ChannelState, Outcome, ShareGroupInfo, typed};
 use tidelog_state::queues::DEAD_LETTERS;
@@ -39,11 +47,11 @@ use crate::error::{OperationError, Result};
 
 /// A node refuses a name that is taken or invalid, before it stores anything.
 const UNUSABLE_NAME: Code = Code::new(1255);
-/// Groups that are saved at the same time.
+/// Raft groups that are saved at the same time.
 const GROUPS_AT_ONCE: usize = 64;
 /// Attempts to save the state of a barrier. Each may delay commits.
 const BARRIERS_MAX: u32 = 8;
-/// The same, including those during which a group has split, or a replica or a leader has moved.
+/// Attempts in all, including attempts during which a raft group has split, or a replica or a leader has moved.
 const REBALANCING_BARRIERS_MAX: u32 = 256;
 /// Pause after a request without an answer.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -73,13 +81,14 @@ pub struct Options {
     pub reads_back: bool,
     /// Longest time without progress.
     pub timeout: Duration,
-    /// A random number. The tokens follow from it, by which the nodes tell this backup from all others.
+    /// A random number. The backup derives its tokens from it. By these tokens, the nodes tell this backup from
+    /// all others.
     pub seed: u64,
 }
 
 /// A complete backup.
 #[derive(Clone, Debug)]
-pub struct Taken {
+pub struct BackupSummary {
     /// The name of its cluster in the store.
     pub cluster: ArchiveId,
     /// Its channels, with the end of each partition.
@@ -90,7 +99,7 @@ pub struct Taken {
 ///
 /// # Errors
 /// The backup may be incomplete. After [`OperationError::NoBarrier`], it certainly is.
-pub async fn take(client: &AdminClient, options: Options, progress: &dyn Progress) -> Result<Taken> {
+pub async fn take(client: &AdminClient, options: Options, progress: &dyn Progress) -> Result<BackupSummary> {
     let Options { name, channels, keep, reads_back, timeout: limit, seed } = options;
     let client = &client.patient(limit);
     let info = client.call(typed::archive()).await?;
@@ -101,13 +110,13 @@ pub async fn take(client: &AdminClient, options: Options, progress: &dyn Progres
     let channels = with_dead_letters(client, channels, limit).await?;
     let step =
         BackupStep { name, token: seed, channels, reads_back, group: GroupId::META, saved: Vec::new() };
-    let asking = Asking { client, keep, limit, progressed: Mutex::new(client.now()), progress };
+    let asking = StepRequester { client, keep, limit, progressed: Mutex::new(client.now()), progress };
     let last = save_data_groups(&asking, step, Rng::with_seed(seed)).await?;
     let BackupProgress::Complete { channels } = asking.until_done(last).await? else {
         return Err(unexpected(GroupId::META));
     };
     progress.finish();
-    Ok(Taken { cluster: ArchiveId { cluster: info.cluster, origin: info.origin }, channels })
+    Ok(BackupSummary { cluster: ArchiveId { cluster: info.cluster, origin: info.origin }, channels })
 }
 
 /// Adds the dead-letter channels of the share groups of `channels`, and the former ones that still have their letters. A letter
@@ -162,7 +171,11 @@ async fn with_all_queues(
 }
 
 /// Saves all data groups in the state of one barrier. Returns the step that completes the backup.
-async fn save_data_groups(asking: &Asking<'_>, mut step: BackupStep, mut random: Rng) -> Result<BackupStep> {
+async fn save_data_groups(
+    asking: &StepRequester<'_>,
+    mut step: BackupStep,
+    mut random: Rng,
+) -> Result<BackupStep> {
     let mut attempts = 0;
     let mut unexplained = 0;
     let mut before = asking.client.call(typed::cluster()).await?.groups;
@@ -182,9 +195,10 @@ async fn save_data_groups(asking: &Asking<'_>, mut step: BackupStep, mut random:
     }
 }
 
-/// Makes one barrier, and saves both copies of all groups. The inner error says why another attempt is needed.
+/// Makes one barrier, and saves both copies of all raft groups. The inner error says why another attempt is
+/// needed.
 async fn save_barrier(
-    asking: &Asking<'_>,
+    asking: &StepRequester<'_>,
     step: &mut BackupStep,
     tokens: &Barrier<u64>,
 ) -> Result<Result<Entries, String>> {
@@ -207,7 +221,7 @@ async fn save_barrier(
     let channels = vec![NO_CHANNEL.to_owned()];
     let first = BackupStep { token: tokens.positions, channels, ..step.clone() };
     let positions = asking.save(&groups, &first).await?;
-    // Such a group may have results of the readers or logs of its parent, or may have decided a commit.
+    // A new raft group may have results of the readers or logs of its parent, or may have decided a commit.
     if let Some(why) = new_group(client, &groups).await? {
         return Ok(Err(why));
     }
@@ -235,36 +249,36 @@ async fn save_barrier(
     Ok(Err("a leader has changed, a trim has removed records, or an upgrade has ended".to_owned()))
 }
 
-/// Names a group that is in use, and not among `groups`.
+/// Names a raft group that is in use, and not among `groups`.
 async fn new_group(client: &AdminClient, groups: &[GroupId]) -> Result<Option<String>> {
     let new = client.call(typed::archive()).await?.groups.into_iter().find(|group| !groups.contains(group));
-    Ok(new.map(|new| format!("the cluster has begun to use group {new}")))
+    Ok(new.map(|new| format!("the cluster has begun to use raft group {new}")))
 }
 
 fn unexpected(group: GroupId) -> OperationError {
     OperationError::NotBackedUp {
-        why: format!("the leader of group {group} gave an answer for another step"),
+        why: format!("the leader of raft group {group} gave an answer for another step"),
         outcome: Outcome::Unknown,
     }
 }
 
 fn stalled(group: GroupId, limit: Duration, cause: &str) -> OperationError {
-    let why = format!("group {group} has made no progress for {} s: {cause}", limit.as_secs());
+    let why = format!("raft group {group} has made no progress for {} s: {cause}", limit.as_secs());
     OperationError::NotBackedUp { why, outcome: Outcome::Unknown }
 }
 
-/// Asks leaders for their steps.
-struct Asking<'a> {
+/// Asks the leaders of raft groups to carry out the steps of a backup.
+struct StepRequester<'a> {
     client: &'a AdminClient,
     /// The age at which the backup expires.
     keep: Option<Duration>,
-    /// Longest time without progress in any group. The groups of one node share its uploads.
+    /// Longest time without progress in any raft group. The raft groups of one node share its uploads.
     limit: Duration,
     progressed: Mutex<Duration>,
     progress: &'a dyn Progress,
 }
 
-impl Asking<'_> {
+impl StepRequester<'_> {
     /// Carries out `step` in all `groups`.
     async fn save(&self, groups: &[GroupId], step: &BackupStep) -> Result<Entries> {
         self.note_progress();
@@ -328,6 +342,6 @@ impl Asking<'_> {
     }
 
     fn progressed(&self) -> MutexGuard<'_, Duration> {
-        self.progressed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progressed.lock()
     }
 }

@@ -1,4 +1,7 @@
-//! [`AdminClient`]: sends the requests of operations, and has the time and tasks that they use.
+//! [`AdminClient`] is how an operation reaches a cluster, the clock and the executor of tasks.
+//!
+//! The same operation must run in the command line, inside a node and in the simulator. So each caller
+//! provides its own [`Cluster`], which this client wraps.
 //!
 //! Not here: finding leaders, and the retries and the time limit of one request. The [`Cluster`] does that.
 
@@ -50,7 +53,7 @@ impl AdminClient {
 
     /// A client that repeats each question without side effects for up to `limit`, while no node answers it.
     pub(crate) fn patient(&self, limit: Duration) -> Self {
-        Self { cluster: Arc::new(Patient { client: self.clone(), limit }), ..self.clone() }
+        Self { cluster: Arc::new(PatientClient { client: self.clone(), limit }), ..self.clone() }
     }
 
     pub(crate) fn now(&self) -> Duration {
@@ -108,12 +111,12 @@ impl AdminClient {
 
 /// See [`AdminClient::patient`].
 #[derive(Debug)]
-struct Patient {
+struct PatientClient {
     client: AdminClient,
     limit: Duration,
 }
 
-impl Cluster for Patient {
+impl Cluster for PatientClient {
     type Error = RequestError;
 
     fn call(&self, request: Request, payload: Bytes) -> PendingAnswer<'_, RequestError> {

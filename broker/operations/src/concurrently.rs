@@ -1,4 +1,6 @@
-//! Works on many items in one task, some at a time.
+//! Works on many items concurrently within one task, with a limit for the number of items in progress.
+//!
+//! Unlike with `buffered` of a stream, a slow item does not delay the start of later items.
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 

@@ -1,14 +1,19 @@
-//! Copies channels with their offsets and chains, for `import` and `restore`.
+//! Copies channels into a cluster with their offsets and chains. `import` and `restore` share this code.
+//!
+//! A *chain* is the running hash of a log's history. Equal chains at equal offsets prove equal records.
+//!
+//! A copy can take hours. A lost answer, a new leader or another writer must neither repeat nor reorder its
+//! records. So each request names the offset and the chain at which the log must end, and the node refuses the
+//! request otherwise. After a failure, the command asks for the log end and continues there. A repeated command
+//! continues in the same way.
 //!
 //! 1. [`create`] creates the channel. Its logs begin at the offsets and with the chains of the source.
-//! 2. A thread reads the batches of a log, and [`copy_batches`] appends them. Several are on their way at the
-//!    same time.
+//! 2. A thread reads the batches of a log, and [`copy_batches`] appends them. Several batches are in flight
+//!    at the same time.
 //! 3. [`set_positions`] sets cursors, the offsets of consumer groups, and share groups.
 //!
-//! Each copy names the offset and the chain at which the log must end, and the node refuses every other one.
-//! So a lost answer, a new leader or another writer can neither repeat nor reorder records: after a failure,
-//! the copying asks for the end of the log and continues there. It continues in the same way if the command is
-//! repeated. A cluster that encrypts stores other chains for plain records ([`keys`]).
+//! If this cluster must encrypt records that were plain in the source, its chains differ from the source's
+//! chains ([`keys`]).
 
 mod access;
 mod changes;
@@ -39,13 +44,13 @@ use crate::error::{OperationError, Result};
 pub use access::RestoredAccess;
 pub(crate) use access::{check_revocations, restore_access, restore_quotas};
 pub(crate) use changes::configure;
-pub(crate) use channel::{Created, Template, as_text, create, is_removing};
+pub(crate) use channel::{TargetChannel, Template, as_text, create, is_removing};
 pub(crate) use keys::{SourceKeys, by_master};
-pub use positions::Positioned;
+pub use positions::CopiedPositions;
 pub(crate) use positions::set_positions;
 pub use queues::CopiedQueues;
 pub(crate) use queues::Scope;
-pub(crate) use target::{Copied, Copies, Of, Target};
+pub(crate) use target::{CopiedLog, Copies, ReplicaSelection, Target};
 
 /// Batches that are on their way at the same time.
 pub(crate) const WINDOW: usize = 32;
@@ -172,11 +177,16 @@ impl Target {
     /// Checks that the partition has the records of the source up to `resumed_at`, which is in `step`.
     async fn check_resumed(&self, step: &Step, resumed_at: Offset) -> Result<()> {
         if step.end == resumed_at {
-            return self.prove(step.end, step.chain, Of::Leader).await.map(|_| ());
+            return self.prove(step.end, step.chain, ReplicaSelection::Leader).await.map(|_| ());
         }
 
         let why = format!("it ends within the batch {}..{} of the source", step.base, step.end);
-        Err(OperationError::SourceMismatch { log: self.log, offset: resumed_at, why })
+        Err(OperationError::SourceMismatch {
+            channel: self.channel.clone(),
+            log: self.log,
+            offset: resumed_at,
+            why,
+        })
     }
 }
 

@@ -1,7 +1,8 @@
-//! Lists, retries and discards the dead letters of one work queue.
+//! Lists, retries and discards the dead letters of one queue. A *queue* is the state of a share group for one
+//! log, and a *dead letter* stands for a record that the share group has given up.
 //!
-//! Each queue remembers its dead letters, and ignores an offset that is none. So these procedures keep no state, and it
-//! is safe to interrupt them or to run two at once.
+//! An operator may interrupt these procedures, or run two at once. That is safe, because the procedures keep
+//! no state. Each queue remembers its own dead letters, and ignores an offset that is not a dead letter.
 //!
 //! Not here: which queues a caller selects, and how it reports a queue that fails.
 
@@ -14,7 +15,7 @@ use tidelog_wire::ids::{LogId, Offset};
 use crate::client::AdminClient;
 use crate::error::Result;
 
-/// Most retries in one request. A leader refuses it unless the queue has space for all.
+/// Most retries in one request. A leader refuses it unless the queue has space for all these records.
 const RETRIES_MAX: usize = 256;
 
 /// The dead letters of a share group in one log.
@@ -35,7 +36,7 @@ impl DeadLetters<'_> {
     /// reported, if the client may read the dead-letter channel.
     ///
     /// # Errors
-    /// That of a request. Nothing was changed.
+    /// A request has failed. Nothing was changed.
     pub async fn list(self, mut from: Offset, max: usize, with_reports: bool) -> Result<Vec<DeadLetterInfo>> {
         let mut all = Vec::new();
         while all.len() < max {
@@ -61,7 +62,7 @@ impl DeadLetters<'_> {
     /// Retries or discards the dead letters with these `offsets`, and adds them to `settled`.
     ///
     /// # Errors
-    /// That of a request. `settled` has the results of the requests before it.
+    /// A request has failed. `settled` has the results of the requests before it.
     pub async fn settle(
         self,
         offsets: &[Offset],

@@ -1,4 +1,6 @@
-//! Errors of operations. Those of requests, of the archive and of the engine keep their own codes.
+//! The reasons why an operation, such as a backup or a restore, fails.
+//!
+//! An error of a request, of the archive or of the engine keeps its own code.
 
 use std::io;
 use std::path::PathBuf;
@@ -33,10 +35,11 @@ error_table! {
         )]
         NotCaughtUp { seconds: u64, records: u64 } => Committed,
         #[error(
-            "E3230 log {log} differs from the source at offset {offset}: {why}; nothing was appended after that: import into a new \
-             channel that has no other writer"
+            "E3230 partition {} of channel `{channel}` differs from the source at offset {offset}: {why}; nothing was appended \
+             after that: import into a new channel that has no other writer",
+            log.partition
         )]
-        SourceMismatch { log: LogId, offset: Offset, why: String } => NotCommitted,
+        SourceMismatch { channel: String, log: LogId, offset: Offset, why: String } => NotCommitted,
         #[error("E3231 {}: cannot import: {why}", path.display())]
         BadSource { path: PathBuf, why: String } => NotCommitted,
         #[error("E3274 there is no consumer group or share group `{name}`: `tidelog group list` shows all")]

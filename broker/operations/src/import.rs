@@ -1,21 +1,28 @@
-//! Imports a channel from data directories: that of an embedded engine, or copies of those of nodes.
+//! Imports a channel into a cluster from files: the data directory of an embedded engine, or copies of the
+//! data directories of nodes.
 //!
-//! 1. It locks the directories, so that they do not change, and finds the logs of the channel (`source`).
-//! 2. It creates the channel. Its logs begin at the offsets and with the chains of the source.
-//! 3. It copies the batches with their offsets, so the chain after each one is that of the source
-//!    (`crate::copy`).
-//! 4. It compares the chains of all replicas, and sets cursors, the offsets of consumer groups and share groups,
-//!    if the directories have them.
+//! The records keep their offsets, so that their readers can continue.
 //!
-//! Damage in the source stops the import unless it may be skipped. Then the offsets of lost records stay free,
-//! so that no consumer takes another record for one of them. The chain differs from there on, so
-//! that a later import from a better copy does not take this one for complete.
+//! 1. The import locks the directories, so that they do not change, and finds the logs of the channel
+//!    (`source`).
+//! 2. It creates the channel, whose logs begin at the offsets and with the chains of the source. A *chain* is
+//!    the running hash of a log's history.
+//! 3. It copies the batches with their offsets. So the chain after each batch is the source's chain, unless
+//!    records are lost or this cluster must encrypt them (`crate::copy`).
+//! 4. It compares the chains of all replicas. Then it sets cursors, the offsets of consumer groups, and share
+//!    groups, if the directories have them.
 //!
-//! A node that was killed may have frames whose entries were never committed, and only its raft log could tell. The
-//! import refuses such a source until the caller has [chosen](Unproven). Omitted records count as lost ones.
+//! Damage in the source stops the import, unless the caller allows skipping it. Then the offsets of lost
+//! records stay free, so that no consumer takes another record for a lost record. The chain differs from
+//! there on, so that a later import from a better source does not take this copy for complete.
 //!
-//! Its raft log may also have acknowledged batches that no segment has. The import cannot copy these, because only
-//! apply gives them offsets. They count as damage.
+//! A node that was killed may have batches in its segments whose raft entries were never committed. Only its
+//! raft log could tell which batches these are, so all such candidates are *unproven*. The import refuses such
+//! a source until the caller has [chosen](UnprovenPolicy) whether to copy them. Omitted records count as lost.
+//!
+//! The raft log of such a node may also have acknowledged batches that no segment has. The import cannot copy
+//! these batches, because they get their offsets only when a running node applies their raft entries. They
+//! count as damage.
 
 mod reading;
 mod source;
@@ -31,13 +38,16 @@ use tidelog_wire::ids::{Chain, Generation, LogId, NodeId, Offset};
 
 use crate::Progress;
 use crate::client::AdminClient;
-use crate::copy::{self, Copied, History, Of, Positioned, Scope, SourceKeys, Target, Template, chain_text};
+use crate::copy::{
+    self, CopiedLog, CopiedPositions, History, ReplicaSelection, Scope, SourceKeys, Target, Template,
+    chain_text,
+};
 use crate::error::{OperationError, Result};
-pub use reading::Skipped;
+pub use reading::SkippedPart;
 use reading::{Contents, read_all};
-use source::Begin;
+use source::LogBeginning;
 pub use source::Source;
-pub use transactions::{Aborted, Fate};
+pub use transactions::{Fate, UncommittedTransactions};
 
 /// An import reads settings from checkpoints. It cannot tell whether they are current.
 const WITHOUT_SETTINGS: &str = "the source has no settings of this channel, so none are copied, and no share group. If it is a \
@@ -53,12 +63,12 @@ pub struct Choices {
     /// Whether it skips damaged ranges and missing partitions.
     pub skip_damaged: bool,
     /// `None` refuses a source with such records.
-    pub unproven: Option<Unproven>,
+    pub unproven: Option<UnprovenPolicy>,
 }
 
 /// What an import does with records whose commit the source cannot prove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unproven {
+pub enum UnprovenPolicy {
     /// It copies them. Some may never have been acknowledged.
     Take,
     /// It skips them. Some may have been acknowledged.
@@ -72,9 +82,9 @@ pub struct ImportedChannel {
     pub channel: String,
     pub partitions: Vec<ImportedLog>,
     #[serde(flatten)]
-    pub positions: Positioned,
+    pub positions: CopiedPositions,
     /// Damaged ranges and missing partitions that were skipped.
-    pub skipped: Vec<Skipped>,
+    pub skipped: Vec<SkippedPart>,
     /// Records of aborted and unfinished transactions, which were omitted.
     pub aborted: u64,
     /// What else the copy may lack.
@@ -102,7 +112,7 @@ pub struct ImportedLog {
 }
 
 /// Imports a channel: that with this `generation`, or else with this name, or else the only one. `progress` counts bytes.
-/// The result names the groups that were not copied.
+/// The result names the consumer groups and share groups that were not copied.
 ///
 /// # Errors
 /// The source is damaged or needs a choice, the channel has other records, or the cluster does not answer. A repeated call continues.
@@ -151,7 +161,7 @@ pub async fn run(
         let compacted_to = compacted.max().unwrap_or_default();
         let (resumed_at, copied, contents) =
             copy_log(&target, &source.storage, begin, choices, progress).await?;
-        let (compared, chain) = target.prove(copied.end, copied.chain, Of::All).await?;
+        let (compared, chain) = target.prove(copied.end, copied.chain, ReplicaSelection::All).await?;
         let start = start.min(copied.end);
 
         client.call_leader(&channel, log, typed::trim(log, start)).await?;
@@ -160,7 +170,7 @@ pub async fn run(
 
         let offsets = start..copied.end;
         let lost = all.lost_in(from);
-        logs.insert(from, Copied { channel: channel.clone(), log, offsets, lost, compacted_to });
+        logs.insert(from, CopiedLog { channel: channel.clone(), log, offsets, lost, compacted_to });
         partitions.push(ImportedLog {
             partition: log.partition.get(),
             from: from.to_string(),
@@ -192,13 +202,18 @@ pub async fn run(
 async fn copy_log(
     target: &Target,
     storage: &Arc<dyn Storage>,
-    Begin { log, offset, chain, is_broken, known_end, stretches }: Begin,
+    LogBeginning { log, offset, chain, is_broken, known_end, stretches }: LogBeginning,
     choices: Choices,
     progress: &dyn Progress,
 ) -> Result<(Offset, History, Contents)> {
     let begin = History { end: offset, chain };
     let resumed_at = target.end().await?;
-    let other = |why: String| OperationError::SourceMismatch { log: target.log, offset: resumed_at, why };
+    let other = |why: String| OperationError::SourceMismatch {
+        channel: target.channel.clone(),
+        log: target.log,
+        offset: resumed_at,
+        why,
+    };
     if resumed_at < offset {
         let why = format!(
             "the source begins at {offset}: delete the channel if it is empty, the import creates it"
@@ -219,7 +234,7 @@ async fn copy_log(
     }
 
     if last.end < resumed_at {
-        return Err(other(format!("the source {log} ends at {}", last.end)));
+        return Err(other(format!("the source, {log:#}, ends at {}", last.end)));
     }
     Ok((resumed_at, last, contents))
 }

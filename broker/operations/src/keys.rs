@@ -1,9 +1,14 @@
 //! The commands for encryption at rest: enable, rotate, status and retire.
 //!
-//! 1. One request begins a change, if all members have the master key.
-//! 2. The nodes carry it out by themselves. The procedure only asks until logs, members and archive have completed it.
+//! The operator gives each node *master keys*, which encrypt the keys of the channels. Enabling encryption or
+//! rotating the master key concerns all logs, all nodes and the archive. It must complete even if the command
+//! dies halfway:
 //!
-//! So the procedure has no state, and a repetition continues after any failure.
+//! 1. One request begins the change, if all nodes of the cluster have the new master key.
+//! 2. The nodes carry the change out by themselves. The command only polls until the logs, the nodes and the
+//!    archive have completed it.
+//!
+//! So the command has no state, and a repeated command continues after any failure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,13 +1,15 @@
-//! Procedures of many requests: backup, restore, import, the reset of offsets, the comparison of replicas, dead letters,
-//! and the commands of mirrors and keys.
+//! Procedures for operators that take many requests: backup, restore, import, the reset of offsets, the
+//! comparison of replicas, dead letters, and the commands of mirrors and keys.
 //!
-//! Each one is an ordinary client of a cluster. It sends requests of the native protocol through an [`AdminClient`],
-//! and returns a result that its caller prints. So the command line, the admin API and the simulator run the same code.
+//! The command line, the admin API and the simulator all need these procedures, and should run the same code.
+//! So each procedure is an ordinary client of a cluster. It sends requests of the native protocol through an
+//! [`AdminClient`], and returns a result that its caller prints.
 //!
-//! The caller also provides time, tasks, files, the object store, and a seed for random numbers. The crate takes nothing
-//! from the operating system, so the simulator can repeat each run.
+//! The caller also provides time, tasks, files, the object store, and a seed for random numbers. The crate
+//! takes nothing from the operating system, so the simulator can repeat each run.
 //!
-//! Not here: arguments and texts for people (`tidelog-tools`), and what a node does for each request (`tidelog-broker`).
+//! Not here: arguments and texts for people (`tidelog-tools`), and what a node does for each request
+//! (`tidelog-broker`).
 
 pub mod backup;
 mod client;
@@ -24,7 +26,7 @@ pub mod reset_offsets;
 pub mod restore;
 
 pub use client::AdminClient;
-pub use copy::{CopiedQueues, Positioned, RestoredAccess, chain_text};
+pub use copy::{CopiedPositions, CopiedQueues, RestoredAccess, chain_text};
 pub use error::OperationError;
 pub use ranges::Ranges;
 

@@ -1,4 +1,6 @@
-//! Ranges of offsets in results.
+//! A list of offset ranges for the results of operations, such as the lost offsets of a restore.
+//!
+//! People get it as `3..5, 8..9`, and JSON has pairs of start and end.
 
 use std::fmt;
 use std::ops::Range;

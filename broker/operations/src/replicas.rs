@@ -1,12 +1,15 @@
-//! Compares the replicas of logs.
+//! Checks whether the replicas of each log have the same records, without transferring the records.
+//!
+//! A *chain* is the running hash of a log's history. Equal chains at one offset prove equal histories up to
+//! that offset. But the replicas may end at different offsets, so there are two steps:
 //!
 //! 1. The caller finds the log end of each replica: in the reports of the nodes, or with [`ends`].
-//! 2. [`compare`] asks each replica for its chain at the smallest end. Equal chains at one offset prove equal histories.
+//! 2. [`compare`] asks each replica for its chain at the smallest of these ends.
 //!
-//! A replica that is behind only lowers that offset. The nodes are asked at the same time, so a node that hangs delays
-//! only its own answers.
+//! A replica that is behind only lowers the compared offset. All nodes are asked at the same time, so a node
+//! that hangs delays only its own answers.
 //!
-//! Not here: damaged bytes, which chains do not show. `tidelog cluster compare --deep` reads them.
+//! Not here: damaged bytes, which chains do not show. `tidelog cluster compare --deep` reads the bytes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

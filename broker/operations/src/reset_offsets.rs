@@ -1,10 +1,13 @@
-//! Moves a consumer group or a share group to other offsets.
+//! Moves a consumer group or a share group to other offsets, so that it reads records again or skips them.
 //!
-//! 1. [`plan`] turns a target into offsets, and changes nothing.
-//! 2. [`apply`] sets exactly these offsets, however many records have arrived since.
+//! An operator should see the new offsets first, and then get exactly those offsets. So there are two steps:
 //!
-//! A name means a consumer group if there is one, and else a share group. The committed offset of a share group is that
-//! of its first unfinished record.
+//! 1. [`plan`] turns a target, such as a time, into offsets, and changes nothing.
+//! 2. [`apply`] sets these offsets, however many records have arrived since.
+//!
+//! A name means the consumer group of that name if there is one, and otherwise the share group. If neither
+//! exists, the reset creates a consumer group. For a share group, the offset of its first unfinished record
+//! counts as its committed offset.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +23,9 @@ use crate::error::{OperationError, Result};
 /// Most queues that one request resets. A node accepts 64 KiB.
 const QUEUES_PER_REQUEST_MAX: usize = 2_048;
 
-/// Where a group continues.
+/// Where a consumer group or share group continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ResetTo {
+pub enum ResetPosition {
     /// At the log start.
     Earliest,
     /// At the high watermark.
@@ -37,7 +40,7 @@ pub enum ResetTo {
 #[derive(Clone, Debug)]
 pub struct Reset {
     /// The target.
-    pub to: ResetTo,
+    pub to: ResetPosition,
     /// `None`: all partitions that the group has read.
     pub channel: Option<String>,
     /// Only this partition of `channel`.
@@ -76,8 +79,8 @@ pub struct PlannedOffset {
 
 /// A reset has failed.
 #[derive(Debug)]
-pub struct Unfinished {
-    /// So many of the first offsets are set for sure.
+pub struct ResetFailure {
+    /// How many offsets, counted from the first, are certainly set.
     pub done: usize,
     /// Why the others may not be.
     pub cause: OperationError,
@@ -112,7 +115,7 @@ async fn find(client: &AdminClient, name: &str) -> Result<GroupBeforeReset> {
     Ok(GroupBeforeReset { kind: Kind::Share, members: group.members.len(), committed })
 }
 
-/// The kind of the group `name`, for a caller that has not kept its [`Plan`].
+/// The kind of the consumer group or share group `name`, for a caller that has not kept its [`Plan`].
 ///
 /// # Errors
 /// Its coordinator does not answer, or the client may not see it.
@@ -159,20 +162,20 @@ pub async fn plan(client: &AdminClient, name: &str, reset: Reset, at_once: usize
 }
 
 /// The offset that `to` stands for.
-async fn target(client: &AdminClient, channel: &str, log: LogId, to: ResetTo) -> Result<Offset> {
+async fn target(client: &AdminClient, channel: &str, log: LogId, to: ResetPosition) -> Result<Offset> {
     let at = |at| client.call_leader(channel, log, typed::offset_at(log, at));
     Ok(match to {
-        ResetTo::Earliest => at(OffsetSpec::Earliest).await?,
-        ResetTo::Latest => at(OffsetSpec::Latest).await?,
-        ResetTo::Time(time) => at(OffsetSpec::Time(time)).await?,
-        ResetTo::Offset(offset) => {
+        ResetPosition::Earliest => at(OffsetSpec::Earliest).await?,
+        ResetPosition::Latest => at(OffsetSpec::Latest).await?,
+        ResetPosition::Time(time) => at(OffsetSpec::Time(time)).await?,
+        ResetPosition::Offset(offset) => {
             let start = at(OffsetSpec::Earliest).await?;
             offset.min(at(OffsetSpec::Latest).await?).max(start)
         }
     })
 }
 
-/// Sets the `offsets` of a group. Creates a consumer group that does not exist.
+/// Sets the `offsets` of a consumer group or share group. Creates a consumer group that does not exist.
 ///
 /// # Errors
 /// The group has members, a queue has locked or dead records, or a leader does not answer.
@@ -181,7 +184,7 @@ pub async fn apply(
     name: &str,
     kind: Kind,
     offsets: &[(LogId, Offset)],
-) -> Result<(), Unfinished> {
+) -> Result<(), ResetFailure> {
     let mut done = 0;
     for part in
         offsets.chunks(if kind == Kind::Share { QUEUES_PER_REQUEST_MAX } else { OFFSETS_PER_REQUEST_MAX })
@@ -192,7 +195,7 @@ pub async fn apply(
             Kind::Consumer => Request::Consumers(ConsumerRequest::SetOffsets { name, offsets }),
             Kind::Share => Request::Queues(QueueRequest::Reset { group: name, starts: offsets }),
         };
-        client.change(request).await.map_err(|cause| Unfinished { done, cause: cause.into() })?;
+        client.change(request).await.map_err(|cause| ResetFailure { done, cause: cause.into() })?;
         done += part.len();
     }
     Ok(())
@@ -214,9 +217,9 @@ mod tests {
     /// A node without groups, whose coordinators of share groups are down. It answers each request about
     /// consumers as `Describe`.
     #[derive(Debug)]
-    struct WithoutCoordinators;
+    struct NodeWithoutCoordinators;
 
-    impl Cluster for WithoutCoordinators {
+    impl Cluster for NodeWithoutCoordinators {
         type Error = RequestError;
 
         fn call(&self, request: Request, _: Bytes) -> PendingAnswer<'_, RequestError> {
@@ -239,7 +242,7 @@ mod tests {
     fn client() -> AdminClient {
         let executor = TokioExecutor::current();
         let clock = SystemClock::default();
-        AdminClient::new(Arc::new(WithoutCoordinators), Arc::new(executor), Arc::new(clock))
+        AdminClient::new(Arc::new(NodeWithoutCoordinators), Arc::new(executor), Arc::new(clock))
     }
 
     /// Regression: the admin API could not give a new consumer group its offsets. It asked a coordinator that gave no
@@ -252,7 +255,7 @@ mod tests {
     #[tokio::test]
     async fn an_answer_of_the_wrong_kind_sets_no_offset_for_sure() {
         let offsets = [(LogId::default(), Offset::ZERO)];
-        let Unfinished { done, cause } =
+        let ResetFailure { done, cause } =
             apply(&client(), "billing", Kind::Consumer, &offsets).await.unwrap_err();
         assert!(done == 0 && cause.to_string().starts_with("E3118 "), "{done}: {cause}");
     }

@@ -1,19 +1,27 @@
-//! Copies a backup, or the newest state in an archive, into a running cluster.
+//! Restores lost channels, or a whole lost cluster: copies a backup, or the newest state in an archive, into
+//! a running cluster.
 //!
-//! 1. It reads the checkpoints of all groups: channels, settings, cursors, offsets of consumer groups, users
-//!    and permissions (`source`). Then it chooses the channels and their segments (`plan`), and their keys (`keys`).
-//! 2. It creates all channels with the first offsets and chains of their archived logs.
-//! 3. It downloads and verifies one segment after the other, and appends the batches unchanged (`archived`).
-//!    So records keep their offsets, and each log has the chains of the source, unless this cluster must encrypt them.
-//! 4. It ends the transactions that are still open (`transactions`), and compares the chain at the end with the replicas.
+//! 1. The restore reads the checkpoints of all raft groups: channels, settings, cursors, offsets of consumer
+//!    groups, users and permissions (`source`). Then it chooses the channels and their segments (`plan`), and
+//!    finds their keys (`keys`).
+//! 2. It creates all channels with the first offsets and chains of their archived logs. A *chain* is the
+//!    running hash of a log's history.
+//! 3. It downloads and verifies one segment after the other, and appends the batches unchanged (`archived`). So
+//!    records keep their offsets. Each log also keeps the chains of its source, unless records are lost or this
+//!    cluster must encrypt them.
+//! 4. It ends the transactions that are still open (`transactions`), and checks that the replicas have the
+//!    expected chain at the end.
 //! 5. It sets cursors, offsets of consumer groups, and share groups with their queues.
-//! 6. It gives mirrored channels back to their mirrors, which are paused (`mirrors`).
+//! 6. It links the channels that were read-only copies of another cluster to their mirrors again, and leaves
+//!    these mirrors paused (`mirrors`).
 //!
-//! The result says how far each partition is covered, and names those that nobody was archiving (`coverage`).
+//! The result says up to which offset and time each partition is complete, and names the partitions that
+//! nobody was archiving (`coverage`).
 //!
-//! A lost object or a channel that is in the way costs only its own part. The command restores the rest, lists
-//! what is missing, and fails. If the store or the cluster does not answer, nothing is known to be lost, so the
-//! command stops. You can repeat it: it continues where a log ends, if the chain there is that of the archive.
+//! An object may be lost, or another channel may have the wanted name. Then the command restores the rest,
+//! lists what is missing, and fails. If the store or the cluster does not answer, nothing is known to be
+//! lost, so the command stops. A repeated command continues where each log ends, if the chain there equals
+//! the archive's chain.
 //!
 //! Not here: what the archive contains (`tidelog-archive`).
 
@@ -46,13 +54,13 @@ use crate::concurrently::each;
 use crate::copy::{self, Copies, Scope};
 use crate::error::{OperationError, Result};
 use archived::{Copier, Partition};
-pub use coverage::Covered;
+pub use coverage::CoverageEnd;
 use defaults::Defaults;
+pub use plan::ChannelSelection;
 use plan::SavedChannel;
-pub use plan::Wanted;
-pub use report::{Restored, RestoredLog, Transactions};
+pub use report::{RestoreReport, RestoredLog, Transactions};
 use source::Source;
-pub use transactions::Ended;
+pub use transactions::EndedTransactions;
 
 /// Partitions that are copied at the same time. Each needs the scratch space of one segment.
 const AT_ONCE: usize = 4;
@@ -63,9 +71,9 @@ pub struct Options {
     /// `None`: the newest state in the archive.
     pub backup: Option<BackupName>,
     /// The channels.
-    pub wanted: Wanted,
+    pub wanted: ChannelSelection,
     /// `None`: all records.
-    pub until: Option<Until>,
+    pub until: Option<RestoreLimit>,
     /// When the cluster of the archive was lost. `None`: it may have run until now. A backup does not depend on it.
     pub lost_at: Option<TimestampMs>,
     /// Whether to restore the users, permissions, quotas and revocations that were removed since an earlier restore.
@@ -74,7 +82,7 @@ pub struct Options {
 
 /// Where a restore ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Until {
+pub enum RestoreLimit {
     /// Before the first batch that was appended at this time or later.
     Time(TimestampMs),
     /// Before the first batch that reaches beyond this offset, in each partition.
@@ -106,7 +114,7 @@ pub async fn check(client: &AdminClient, Options { wanted, .. }: &Options) -> Re
 }
 
 /// Restores from `archive` into the cluster of `client`, whose archive has the name `own`. `progress` counts segments.
-/// The result may lack something: see [`Restored::check`].
+/// The result may lack something: see [`RestoreReport::check`].
 ///
 /// # Errors
 /// The store or the cluster does not answer, or the archive lacks what `options` name. A repeated call continues.
@@ -117,8 +125,8 @@ pub async fn run(
     Options { backup, wanted, until, lost_at, undo_removals }: Options,
     scratch: Scratch,
     progress: Arc<dyn Progress>,
-) -> Result<Restored> {
-    let mut restored = Restored::new(archive.id(), backup.as_ref());
+) -> Result<RestoreReport> {
+    let mut restored = RestoreReport::new(archive.id(), backup.as_ref());
     let began = client.clock.wall();
     let source = Source::open(archive.isolating(), backup.as_ref(), began, &mut restored).await?;
     let existing = match archive.id() == own {
@@ -206,7 +214,7 @@ pub async fn run(
 async fn copy_channels(
     copier: &Arc<Copier>,
     saved: Vec<SavedChannel>,
-    restored: &mut Restored,
+    restored: &mut RestoreReport,
 ) -> Result<BTreeSet<String>> {
     // All of them first, so that no client creates an empty one.
     let create = |channel: SavedChannel| async move {
@@ -260,8 +268,8 @@ async fn copy_channels(
     Ok(names.filter(|name| !refused.contains(name) && !unproven.contains(name)).collect())
 }
 
-/// Separates an error that concerns only one channel from all others: the cluster refuses it, or has another one
-/// with its name, or one of its keys is lost.
+/// Returns an error that concerns only one channel as the inner error: the cluster refuses the channel, or has
+/// another channel with its name, or a key of the channel is lost. The outer error ends the restore.
 fn in_the_way<T>(result: Result<T>) -> Result<Result<T>> {
     match result {
         Err(

@@ -1,8 +1,11 @@
-//! Decodes Avro. `apache-avro` parses the schema, see `compile`, and converts decimals and UUIDs.
+//! Decodes an Avro record to JSON.
 //!
-//! The library's JSON loses scales, dates and the branches of unions, so this module must walk the schema anyway.
-//! It reads the bytes in that walk. Then it allocates nothing for a claimed length, and maps keep their order.
-//! Each step writes JSON, so the limits of [`Json`] bound time and stack.
+//! The JSON of the library `apache-avro` loses scales, dates and the branches of unions. So this module walks
+//! the schema itself, and reads the bytes in the same walk. That way it allocates nothing for a length that a
+//! record only claims, and maps keep their order. Each step writes JSON, so the limits of [`Json`] also bound
+//! the time and the stack.
+//!
+//! The library only parses the schema (see `compile`), and converts decimals and UUIDs.
 
 mod compile;
 mod logical;
@@ -11,7 +14,7 @@ use apache_avro::Uuid;
 
 use crate::error::{DecodeError, mismatch};
 use crate::framing::{take, zigzag};
-use crate::json::{Json, Written};
+use crate::json::{Json, WriteResult};
 use logical::Time;
 
 #[derive(Debug)]
@@ -79,7 +82,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn value(&mut self, of: &Type) -> Written {
+    fn value(&mut self, of: &Type) -> WriteResult {
         let Self { named, rest, json } = self;
         match of {
             Type::Null => json.value(()),
@@ -119,7 +122,7 @@ impl Reader<'_> {
         }
     }
 
-    fn object<'t>(&mut self, fields: impl IntoIterator<Item = (&'t String, &'t Type)>) -> Written {
+    fn object<'t>(&mut self, fields: impl IntoIterator<Item = (&'t String, &'t Type)>) -> WriteResult {
         self.json.open(b'{')?;
         for (name, of) in fields {
             self.json.key(name)?;
@@ -129,7 +132,7 @@ impl Reader<'_> {
     }
 
     /// The items of an array or a map. After a negative count, a block also has its size.
-    fn blocks(&mut self, [open, close]: [u8; 2], item: impl Fn(&mut Self) -> Written) -> Written {
+    fn blocks(&mut self, [open, close]: [u8; 2], item: impl Fn(&mut Self) -> WriteResult) -> WriteResult {
         self.json.open(open)?;
         loop {
             let count = zigzag(&mut self.rest)?;

@@ -1,30 +1,33 @@
-//! Keeps compiled schemas and failed lookups, so that a record rarely costs a request.
+//! Caches compiled schemas and failed lookups, so that a record rarely costs a request to the registry.
 //!
-//! - A registry that is down costs one timeout. Then no lookup begins for a while, and old schemas stay in use.
-//! - Binary records can name another id each. [`Lookups`] limits the requests of each caller, and failures have a
-//!   cache of their own. So such records neither flood the registry nor harm the readers of other channels.
+//! - A registry that is down must not delay every record. So after one lookup has found the registry down, no
+//!   lookup begins for a while, and expired schemas stay in use.
+//! - Arbitrary binary records can each seem to name another schema id. [`Lookups`] limits the failed lookups
+//!   and the waiting time of each caller, and failures have a cache of their own. So such records neither flood
+//!   the registry, nor evict the schemas of other channels.
 //!
 //! No lock is held during a request. Two callers may therefore fetch the same schema.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::{SchemaError, one_line};
-use crate::framing::{Framed, SchemaId};
+use crate::framing::{FramedPayload, SchemaId};
 use crate::limits::{
     CACHE_BYTES_MAX, CACHED_BYTES_MIN, FAILED_LOOKUPS_MAX, FAILURE_AGE_MAX, FAILURES_MAX, SCHEMA_AGE_MAX,
     WAITED_MAX,
 };
 use crate::registry::{self, FetchError, Registry};
-use crate::schema::{Decoded, Schema};
+use crate::schema::{DecodedJson, Schema};
 
 /// The schemas of one registry.
 #[derive(Debug)]
 pub struct Cache<R> {
     registry: R,
-    known: Mutex<Known>,
+    known: Mutex<CacheEntries>,
     /// Parsing needs much more memory than its result, so only one caller parses at a time.
     parsing: Mutex<()>,
 }
@@ -38,25 +41,26 @@ pub struct Lookups {
 
 /// Each entry has the time at which it expires.
 #[derive(Debug)]
-struct Known {
-    schemas: LruCache<SchemaId, Cached>,
+struct CacheEntries {
+    schemas: LruCache<SchemaId, CachedSchema>,
     failures: LruCache<SchemaId, (Duration, SchemaError)>,
     outage: Option<(Duration, String)>,
 }
 
 #[derive(Debug)]
-struct Cached {
+struct CachedSchema {
     schema: Arc<Schema>,
     bytes: usize,
     expires: Duration,
 }
 
-type Found = Result<Arc<Schema>, SchemaError>;
+type LookupResult = Result<Arc<Schema>, SchemaError>;
 
 impl<R: Registry> Cache<R> {
     /// Sends no request.
     pub fn new(registry: R) -> Self {
-        let known = Known { schemas: LruCache::unbounded(), failures: LruCache::unbounded(), outage: None };
+        let known =
+            CacheEntries { schemas: LruCache::unbounded(), failures: LruCache::unbounded(), outage: None };
         Self { registry, known: Mutex::new(known), parsing: Mutex::new(()) }
     }
 
@@ -70,19 +74,19 @@ impl<R: Registry> Cache<R> {
         bytes: &[u8],
         header: Option<&[u8]>,
         lookups: &mut Lookups,
-    ) -> Result<Option<Decoded>, SchemaError> {
-        let Some(framed) = Framed::find(bytes, header)? else { return Ok(None) };
+    ) -> Result<Option<DecodedJson>, SchemaError> {
+        let Some(framed) = FramedPayload::find(bytes, header)? else { return Ok(None) };
         let found = self.schema(framed.id, lookups).await;
         let expired = || self.known().schemas.get(&framed.id).map(|cached| Arc::clone(&cached.schema));
         let schema = found.or_else(|error| expired().ok_or(error))?;
         schema.decode(framed).map(Some).map_err(|error| error.of(framed.id))
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn known(&self) -> MutexGuard<'_, CacheEntries> {
+        self.known.lock()
     }
 
-    async fn schema(&self, id: SchemaId, lookups: &mut Lookups) -> Found {
+    async fn schema(&self, id: SchemaId, lookups: &mut Lookups) -> LookupResult {
         let begun = self.registry.now();
         if let Some(found) = self.known().get(id, begun) {
             return found;
@@ -92,7 +96,7 @@ impl<R: Registry> Cache<R> {
         }
 
         let loaded = registry::fetch(&self.registry, id).await.and_then(|sources| {
-            let _turn = self.parsing.lock().unwrap_or_else(PoisonError::into_inner);
+            let _turn = self.parsing.lock();
             let unusable = |reason: String| FetchError::Schema(SchemaError::Unusable(id, one_line(&reason)));
             Ok((Schema::compile(&sources).map_err(unusable)?, sources.bytes))
         });
@@ -106,8 +110,8 @@ impl<R: Registry> Cache<R> {
     }
 }
 
-impl Known {
-    fn get(&mut self, id: SchemaId, now: Duration) -> Option<Found> {
+impl CacheEntries {
+    fn get(&mut self, id: SchemaId, now: Duration) -> Option<LookupResult> {
         if let Some(cached) = self.schemas.get(&id).filter(|cached| now < cached.expires) {
             return Some(Ok(Arc::clone(&cached.schema)));
         }
@@ -122,8 +126,10 @@ impl Known {
     fn add_schema(&mut self, id: SchemaId, schema: Schema, bytes: usize, now: Duration) -> Arc<Schema> {
         let schema = Arc::new(schema);
         let expires = now.saturating_add(SCHEMA_AGE_MAX);
-        self.schemas
-            .put(id, Cached { schema: Arc::clone(&schema), bytes: bytes.max(CACHED_BYTES_MIN), expires });
+        self.schemas.put(
+            id,
+            CachedSchema { schema: Arc::clone(&schema), bytes: bytes.max(CACHED_BYTES_MIN), expires },
+        );
 
         let mut bytes: usize = self.schemas.iter().map(|(_, cached)| cached.bytes).sum();
         while bytes > CACHE_BYTES_MAX

@@ -1,4 +1,6 @@
-//! Why a key or a value has no JSON. Its raw bytes are readable in every case.
+//! The reasons why the key or value of a record cannot be shown as JSON.
+//!
+//! Its raw bytes stay readable in every case.
 
 use std::fmt::Display;
 

@@ -1,4 +1,7 @@
-//! How a key or a value names its schema, and the numbers and lengths that Avro and Protobuf have in common.
+//! Finds out which schema the key or value of a record has, in Confluent's wire format.
+//!
+//! The id of the schema is in the first bytes, or in a record header. This file also reads the varints and
+//! the lengths that Avro and Protobuf have in common.
 
 use std::fmt;
 
@@ -30,14 +33,14 @@ impl fmt::Display for SchemaId {
 /// | 1 | id, 4 bytes, big-endian | GUID, 16 bytes |
 /// | 5 or 17 | for Protobuf, the message indexes | the same |
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Framed<'a> {
+pub(crate) struct FramedPayload<'a> {
     pub(crate) id: SchemaId,
     /// The rest of the header. Without a header, the payload begins with the message indexes.
     pub(crate) indexes: Option<&'a [u8]>,
     pub(crate) payload: &'a [u8],
 }
 
-impl<'a> Framed<'a> {
+impl<'a> FramedPayload<'a> {
     /// Returns `None` if neither argument names a schema.
     pub(crate) fn find(bytes: &'a [u8], header: Option<&'a [u8]>) -> Result<Option<Self>, SchemaError> {
         let Some(header) = header else {

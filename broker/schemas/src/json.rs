@@ -1,6 +1,8 @@
-//! Writes JSON of limited size and depth, and decodes the records of JSON Schema.
+//! Writes the JSON for all decoders, within limits for size and depth, so that a hostile record cannot
+//! exhaust memory or stack.
 //!
-//! No tree of JSON is built. So fields keep their order, and numbers keep their digits.
+//! It also decodes records with a JSON Schema, which are JSON already. It builds no tree of JSON values. So
+//! fields keep their order, and numbers keep their digits.
 
 use std::io;
 
@@ -12,7 +14,7 @@ use serde::de::IgnoredAny;
 use crate::error::{DecodeError, mismatch};
 use crate::limits::{DEPTH_MAX, json_bytes_max};
 
-pub(crate) type Written = Result<(), DecodeError>;
+pub(crate) type WriteResult = Result<(), DecodeError>;
 
 pub(crate) const TOO_DEEP: DecodeError = DecodeError::Limit(DEPTH_MAX, "levels of nesting");
 
@@ -36,12 +38,12 @@ impl Json {
         DecodeError::Limit(self.bytes_max, "bytes of JSON")
     }
 
-    fn push(&mut self, byte: u8) -> Written {
+    fn push(&mut self, byte: u8) -> WriteResult {
         io::Write::write_all(self, &[byte]).map_err(|_| self.too_long())
     }
 
     /// Writes the comma before each item but the first.
-    fn separate(&mut self) -> Written {
+    fn separate(&mut self) -> WriteResult {
         if matches!(self.text.last(), None | Some(b'[' | b'{' | b':' | b',')) {
             Ok(())
         } else {
@@ -50,7 +52,7 @@ impl Json {
     }
 
     /// Begins an object or an array. Its error ends the recursion of a decoder.
-    pub(crate) fn open(&mut self, bracket: u8) -> Written {
+    pub(crate) fn open(&mut self, bracket: u8) -> WriteResult {
         if self.depth == DEPTH_MAX {
             return Err(TOO_DEEP);
         }
@@ -59,28 +61,28 @@ impl Json {
         self.push(bracket)
     }
 
-    pub(crate) fn close(&mut self, bracket: u8) -> Written {
+    pub(crate) fn close(&mut self, bracket: u8) -> WriteResult {
         self.depth -= 1;
         self.push(bracket)
     }
 
-    pub(crate) fn key(&mut self, name: &str) -> Written {
+    pub(crate) fn key(&mut self, name: &str) -> WriteResult {
         self.value(name)?;
         self.push(b':')
     }
 
-    pub(crate) fn value(&mut self, value: impl Serialize) -> Written {
+    pub(crate) fn value(&mut self, value: impl Serialize) -> WriteResult {
         self.separate()?;
         let written = serde_json::to_writer(&mut *self, &value);
         written.map_err(|error| if error.is_io() { self.too_long() } else { mismatch(error) })
     }
 
-    pub(crate) fn base64(&mut self, bytes: &[u8]) -> Written {
+    pub(crate) fn base64(&mut self, bytes: &[u8]) -> WriteResult {
         self.value(format_args!("{}", Base64Display::new(bytes, &BASE64_STANDARD)))
     }
 
     /// Writes a string for a number that JSON lacks.
-    pub(crate) fn float(&mut self, number: impl Serialize + Into<f64> + Copy) -> Written {
+    pub(crate) fn float(&mut self, number: impl Serialize + Into<f64> + Copy) -> WriteResult {
         match number.into() {
             f64::INFINITY => self.value("Infinity"),
             f64::NEG_INFINITY => self.value("-Infinity"),

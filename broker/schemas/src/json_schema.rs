@@ -1,7 +1,12 @@
 //! Checks the structure of a record against its JSON Schema: types, properties, items, choices and ranges.
 //!
-//! Each checked keyword can only refuse more records if its subschemas do. So skipping a keyword never refuses a valid
-//! record. The check skips all other keywords, such as `not` and `pattern`, and everything beyond its limits.
+//! The check covers only a part of JSON Schema, but must never refuse a valid record. A skipped keyword makes
+//! its subschema accept more values, and that must never make the whole schema accept fewer. So the check also
+//! skips the keywords that could invert a result, and treats `oneOf` like `anyOf`. It accepts everything beyond
+//! its limits of size, depth and work.
+//!
+//! For example, it skips `pattern`. So it must also skip `not`: otherwise `{"not": {"pattern": "^a"}}` would
+//! refuse every string.
 
 use std::fmt::Display;
 
@@ -46,7 +51,7 @@ impl JsonSchema {
             && let Ok(value) = serde_json::from_str::<Value>(&json)
         {
             let mut check = Check { schema: self, work_left: json_bytes_max(payload.len()), depth: 0 };
-            check.value(&self.root, &value).map_err(|Broken { path, keyword, rule }| {
+            check.value(&self.root, &value).map_err(|Violation { path, keyword, rule }| {
                 let path: String = path.iter().rev().flat_map(|step| [".", step.as_str()]).collect();
                 mismatch(format_args!("`${path}` {}", complaint(keyword, rule)))
             })?;
@@ -79,7 +84,7 @@ fn complaint(keyword: &str, rule: &Value) -> String {
 }
 
 /// The first rule that a record breaks.
-struct Broken<'a> {
+struct Violation<'a> {
     /// The names and indexes that lead to the value, the innermost first.
     path: Vec<String>,
     /// Empty for the schema `false`.
@@ -87,10 +92,10 @@ struct Broken<'a> {
     rule: &'a Value,
 }
 
-type Checked<'a> = Result<(), Broken<'a>>;
+type CheckResult<'a> = Result<(), Violation<'a>>;
 
-const fn require<'a>(holds: bool, keyword: &'a str, rule: &'a Value) -> Checked<'a> {
-    if holds { Ok(()) } else { Err(Broken { path: Vec::new(), keyword, rule }) }
+const fn require<'a>(holds: bool, keyword: &'a str, rule: &'a Value) -> CheckResult<'a> {
+    if holds { Ok(()) } else { Err(Violation { path: Vec::new(), keyword, rule }) }
 }
 
 struct Check<'a> {
@@ -107,7 +112,7 @@ impl<'a> Check<'a> {
         self.work_left == 0
     }
 
-    fn value(&mut self, schema: &'a Value, value: &Value) -> Checked<'a> {
+    fn value(&mut self, schema: &'a Value, value: &Value) -> CheckResult<'a> {
         let reference = schema.get("$ref").and_then(Value::as_str);
         // Some validators know this keyword of OpenAPI.
         let is_nullable = value.is_null() && schema.get("nullable") == Some(&Value::Bool(true));
@@ -133,14 +138,14 @@ impl<'a> Check<'a> {
         self.schema.root.pointer(reference.strip_prefix('#').filter(|_| !self.schema.has_inner_ids)?)
     }
 
-    fn inner(&mut self, step: impl Display, schema: &'a Value, value: &Value) -> Checked<'a> {
+    fn inner(&mut self, step: impl Display, schema: &'a Value, value: &Value) -> CheckResult<'a> {
         self.value(schema, value).map_err(|mut broken| {
             broken.path.push(step.to_string());
             broken
         })
     }
 
-    fn rule(&mut self, schema: &Value, keyword: &'a str, rule: &'a Value, value: &Value) -> Checked<'a> {
+    fn rule(&mut self, schema: &Value, keyword: &'a str, rule: &'a Value, value: &Value) -> CheckResult<'a> {
         if self.is_spent(None) {
             return Ok(());
         }
@@ -189,7 +194,7 @@ impl<'a> Check<'a> {
         &mut self,
         members: &Map<String, Value>,
         schema_of: impl Fn(&str) -> Option<&'a Value>,
-    ) -> Checked<'a> {
+    ) -> CheckResult<'a> {
         for (name, member) in members {
             if self.is_spent(Some(name)) {
                 break;

@@ -1,4 +1,7 @@
-//! What a record, a schema and the registry may cost. `docs/applications/schemas.md` lists these limits.
+//! The limits that keep a hostile record, a hostile schema or a slow registry from using up a node's memory
+//! and time.
+//!
+//! `docs/applications/schemas.md` lists these limits.
 
 use std::time::Duration;
 
@@ -29,7 +32,7 @@ pub(crate) const SCHEMA_BYTES_MAX: usize = 512 << 10;
 pub(crate) const REFERENCES_MAX: usize = 64;
 /// Most bytes of a name. The libraries copy the name of a scope for each item in it.
 pub(crate) const NAME_BYTES_MAX: usize = 512;
-/// Most types, fields and symbols of a schema. One of Avro counts once for each record around it.
+/// Most types, fields and symbols of a schema. In Avro, each of them counts once for each record around it.
 pub(crate) const DEFINITIONS_MAX: usize = 50_000;
 /// Most bytes in a line of a Protobuf schema, and so in a token.
 pub(crate) const LINE_BYTES_MAX: usize = 16 << 10;
@@ -38,7 +41,7 @@ pub(crate) const EXTENSION_RANGES_MAX: usize = 16;
 
 /// Most bytes of text of all cached schemas.
 pub(crate) const CACHE_BYTES_MAX: usize = 2 << 20;
-/// A smaller schema counts with this size.
+/// In the cache, a smaller schema counts with this size.
 pub(crate) const CACHED_BYTES_MIN: usize = 4 << 10;
 /// Most cached failures.
 pub(crate) const FAILURES_MAX: usize = 1024;

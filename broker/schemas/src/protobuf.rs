@@ -1,8 +1,13 @@
-//! Decodes Protobuf with `prost-reflect`.
+//! Decodes a Protobuf record to JSON, with `prost-reflect`.
 //!
-//! 1. The message indexes give the types that the record can have. Writers number them differently, or omit them.
-//! 2. `message` decodes the bytes as each of these types. It accepts no unknown field.
-//! 3. Exactly one type must fit. The writer's type is among those tried, so a valid record never gets another one.
+//! A schema can declare many message types, and a record names its type by position: the *message indexes*. But
+//! serializers differ: some also count the hidden entry types of maps, and some omit the indexes. Decoding with
+//! the wrong type could show wrong fields. So the decoder does not guess:
+//!
+//! 1. It finds all types that the message indexes can mean.
+//! 2. The module `message` decodes the bytes as each of these types, and accepts no unknown field.
+//! 3. Exactly one type must fit. The writer's type is among the candidates, so a valid record never gets a
+//!    wrong type.
 
 mod compile;
 mod message;
@@ -10,7 +15,7 @@ mod message;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
 
 use crate::error::{DecodeError, mismatch};
-use crate::framing::{Framed, zigzag};
+use crate::framing::{FramedPayload, zigzag};
 use crate::limits::{CANDIDATES_MAX, DEPTH_MAX};
 
 /// The lowest first byte of a message, whose field numbers begin at 1.
@@ -51,7 +56,10 @@ impl Scope {
 
 impl Protobuf {
     /// Returns the type of the record, and its JSON.
-    pub(crate) fn decode(&self, framed: Framed<'_>) -> Result<(&MessageDescriptor, String), DecodeError> {
+    pub(crate) fn decode(
+        &self,
+        framed: FramedPayload<'_>,
+    ) -> Result<(&MessageDescriptor, String), DecodeError> {
         let mut found: Option<(&MessageDescriptor, String)> = None;
         let mut first_reason = None;
         for (of, payload) in self.candidates(framed)? {
@@ -74,7 +82,10 @@ impl Protobuf {
             .ok_or_else(|| mismatch(first_reason.as_deref().unwrap_or("its message indexes name no message")))
     }
 
-    fn candidates<'a>(&self, framed: Framed<'a>) -> Result<Vec<(&MessageDescriptor, &'a [u8])>, DecodeError> {
+    fn candidates<'a>(
+        &self,
+        framed: FramedPayload<'a>,
+    ) -> Result<Vec<(&MessageDescriptor, &'a [u8])>, DecodeError> {
         let mut rest = framed.indexes.unwrap_or(framed.payload);
         let may_lack_indexes = rest.first().is_none_or(|byte| framed.indexes.is_none() && *byte >= TAG_MIN);
         let mut scopes = vec![&self.file];

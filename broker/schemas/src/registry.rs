@@ -1,6 +1,7 @@
-//! Fetches the text of a schema, and those of its references.
+//! Fetches the text of a schema from the registry, with the texts of all schemas that it refers to.
 //!
-//! Each reference is fetched once, so a cycle ends. All requests for a schema share one deadline.
+//! References may form a cycle, and the registry may be slow. So each reference is fetched only once, and all
+//! requests for a schema share one deadline.
 
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ pub(crate) enum FetchError {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Registered {
+struct RegisteredSchema {
     schema: String,
     schema_type: Option<String>,
     references: Option<Vec<Reference>>,
@@ -105,7 +106,7 @@ pub(crate) async fn fetch(registry: &impl Registry, id: SchemaId) -> Result<Sour
 async fn with_references(
     registry: &impl Registry,
     id: SchemaId,
-    root: Registered,
+    root: RegisteredSchema,
     deadline: Duration,
 ) -> Result<Sources, SchemaError> {
     let unusable = |reason: String| SchemaError::Unusable(id, one_line(&reason));
@@ -155,7 +156,7 @@ async fn with_references(
 }
 
 /// Returns `None` if the registry has no such schema. No error quotes the body, which is not meant for readers.
-fn parse(id: SchemaId, answer: &Answer) -> Result<Option<Registered>, SchemaError> {
+fn parse(id: SchemaId, answer: &Answer) -> Result<Option<RegisteredSchema>, SchemaError> {
     let unavailable = |reason| SchemaError::Unavailable(id, reason);
     let unusable = |reason| SchemaError::Unusable(id, reason);
     match answer.status {
@@ -167,7 +168,7 @@ fn parse(id: SchemaId, answer: &Answer) -> Result<Option<Registered>, SchemaErro
         status => return Err(unavailable(format!("it answers with status {status}"))),
     }
 
-    let file: Registered = serde_json::from_slice(&answer.body)
+    let file: RegisteredSchema = serde_json::from_slice(&answer.body)
         .map_err(|_| unavailable("its answer is not JSON with the field `schema`".to_owned()))?;
     for (count, Reference { name, subject, .. }) in (1..).zip(file.references.iter().flatten()) {
         at_most(count, REFERENCES_MAX, "references").map_err(unusable)?;

@@ -1,8 +1,11 @@
-//! A compiled schema of any format.
+//! A compiled schema of any format, so that the cache need not tell Avro, Protobuf and JSON Schema apart.
+//!
+//! A hostile schema must not crash the node. So parsing runs on a thread of its own with a large stack, and a
+//! panic becomes an error.
 
 use crate::avro::Avro;
 use crate::error::{DecodeError, one_line};
-use crate::framing::Framed;
+use crate::framing::FramedPayload;
 use crate::json_schema::JsonSchema;
 use crate::protobuf::Protobuf;
 use crate::registry::{Format, Sources};
@@ -12,7 +15,7 @@ const PARSER_STACK_BYTES: usize = 64 << 20;
 
 /// A key or a value as JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Decoded {
+pub struct DecodedJson {
     /// The format, the type and the id, such as `Avro shop.User, schema 1`.
     pub schema: String,
     /// One line of valid JSON, of at most 4 MiB.
@@ -41,7 +44,7 @@ impl Schema {
         })
     }
 
-    pub(crate) fn decode(&self, framed: Framed<'_>) -> Result<Decoded, DecodeError> {
+    pub(crate) fn decode(&self, framed: FramedPayload<'_>) -> Result<DecodedJson, DecodeError> {
         let (kind, json) = match self {
             Self::Avro(avro) => (format!("Avro {}", avro.name), avro.decode(framed.payload)?),
             Self::Protobuf(protobuf) => {
@@ -50,6 +53,6 @@ impl Schema {
             }
             Self::Json(schema) => ("JSON".to_owned(), schema.decode(framed.payload)?),
         };
-        Ok(Decoded { schema: format!("{}, schema {}", one_line(&kind), framed.id), json })
+        Ok(DecodedJson { schema: format!("{}, schema {}", one_line(&kind), framed.id), json })
     }
 }

@@ -15,7 +15,7 @@ use prost_reflect::prost::encoding::encode_varint;
 use serde_json::{Value, json};
 
 use crate::limits::DEPTH_MAX;
-use crate::{Answer, Cache, Decoded, Lookups, Registry, SchemaError};
+use crate::{Answer, Cache, DecodedJson, Lookups, Registry, SchemaError};
 
 #[derive(Default)]
 struct State {
@@ -68,7 +68,7 @@ impl Reader {
         bytes: &[u8],
         header: Option<&[u8]>,
         page: &mut Lookups,
-    ) -> Result<Option<Decoded>, SchemaError> {
+    ) -> Result<Option<DecodedJson>, SchemaError> {
         let polled =
             pin!(self.cache.decode(bytes, header, page)).poll(&mut Context::from_waker(Waker::noop()));
         let Poll::Ready(decoded) = polled else { panic!("this registry never waits") };

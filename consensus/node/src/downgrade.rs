@@ -1,16 +1,21 @@
-//! Refuses a data directory that a newer release has taken over, before anything writes to it.
+//! Keeps an older release from damaging a data directory that a newer release has written.
+//!
+//! The older release may not understand the newer files. So the node refuses such a directory before anything
+//! writes to it.
 //!
 //! A release can run on a directory if all of these are true:
-//! 1. It knows the format of the identity. This is also the format of the directory: a release raises it before it
-//!    writes a newer format of any other file. The engine checks that before its first write (E0205).
-//! 2. It knows the format of the checkpoints of each group.
-//! 3. It supports the apply version in each of these checkpoints. A replica writes a checkpoint right after it has
-//!    applied a new version.
+//! 1. The release knows the format of the identity file. That format is also the format of the directory: a
+//!    release raises it before it writes a newer format of any other file. The engine checks that before its
+//!    first write (E0205).
+//! 2. The release knows the format of the checkpoints of each raft group.
+//! 3. The release supports the apply version (the version of the rules for applying entries) in each of these
+//!    checkpoints. A replica writes a checkpoint right after it has applied a new version.
 //!
 //! This module checks 2 and 3, and only reads. A damaged checkpoint proves nothing, so recovery handles it.
 //!
-//! Not here: a node that stopped before it had a checkpoint of the new version. Its replicas halt at the first
-//! entry that needs it (E1266), and continue with the newer release.
+//! Not here: a node that stopped before it had a checkpoint of the new version. Its replicas halt (stop
+//! taking part in their raft groups) at the first entry that needs the new version (E1266), and continue with
+//! the newer release.
 
 use std::path::{Path, PathBuf};
 

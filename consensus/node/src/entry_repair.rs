@@ -1,44 +1,53 @@
-//! Repairs damaged raft entries after the checkpoint with copies from other replicas. The idea is from
-//! "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
+//! Repairs damaged raft entries after the checkpoint with copies from other replicas.
 //!
-//! 1. A start or restart finds the damage. The replica stays halted, and **its logs stay closed** ([`closed_status`]),
-//!    because opening a log cuts all frames behind a damaged one.
-//! 2. It asks the other nodes for the damaged entries. Any replica answers, also a halted one (`copies`). So the group
-//!    needs no leader.
-//! 3. One durable write replaces the entries from the first damaged or referenced one on. All of them are then inline.
+//! A replica must not simply cut its raft log at a damaged entry: it may have acknowledged that entry, and a
+//! commit may depend on it. So the replica fetches a copy, and must prove that the copy is the same entry.
+//! The idea is from "Protocol-Aware Recovery for Consensus-Based Storage" (Alagappan et al., FAST 2018).
+//!
+//! 1. A start or restart finds the damage. The replica stays halted (it takes no part in its raft group), and
+//!    **its logs stay closed** ([`closed_status`]), because opening a log cuts all frames after a damaged
+//!    frame.
+//! 2. The replica asks the other nodes for the damaged entries. Any replica answers, even a halted replica
+//!    (`copies`). So the raft group needs no leader.
+//! 3. One durable write replaces all entries from the first damaged entry or *reference* on. A reference is
+//!    an entry whose batch is only in a segment. Each of these entries is then inline: it contains its batch.
 //! 4. The replica restarts, with its id and its vote.
 //!
-//! If step 2 cannot succeed, the replica durably [gives up](DamagedLog::given_up), and the cluster replaces it.
+//! If the copies do not arrive, and either the group has a majority without the replica or no member can
+//! help, the replica durably [gives up](DamagedLog::given_up), and the cluster replaces it.
 //!
-//! An entry that the disk refuses to read is repaired in the same way. But it may be intact. So without a repair, the replica
-//! stays halted and reads it again, and it gives up only if its group has a majority without it.
+//! An entry that the disk refuses to read is repaired in the same way. But that entry may be intact. So
+//! without a repair, the replica stays halted and reads the entry again. The replica gives up only if its
+//! group has a majority without it.
 //!
-//! **Why it is safe.** A damaged entry at index `i` has a term from `lowest` to `highest`. A reference still has its
-//! term. Otherwise the bounds are the nearest known terms before and after it, or that of the hard state at the end of
-//! the log. Let `x` be the entry that another replica has at `i`.
+//! **Why it is safe.** A damaged entry at index `i` has a term from `lowest` to `highest`. A reference still
+//! has its term. Otherwise the bounds are the nearest known terms before and after it, or the term of the
+//! hard state at the end of the log. Let `x` be the entry that another replica has at `i`.
 //!
 //! | if | then | because |
 //! |---|---|---|
 //! | `x` has the damaged entry's known term | `x` is that entry | Index and term identify an entry (Log Matching). |
 //! | `x` has the term of a later entry here | `x` is that entry | One leader wrote both. This log equals that leader's up to the later entry. |
 //! | `i` is committed on both replicas | `x` is that entry | Only one entry is committed at an index. |
-//! | `x` is committed, with a term outside the bounds | discard from `i` on | The same. A later entry can only be committed with this one. |
+//! | `x` is committed, with a term outside the bounds | discard from `i` on | Only one entry is committed at an index, and a later entry needs the damaged entry committed. |
 //! | a term above `highest` is committed at or before `i` | discard from `i` on | Terms never decrease in the committed log. |
 //!
-//! So the write restores exactly the entries that the replica had, less some that can never be committed. It keeps the
-//! hard state. So every vote and every acknowledgement that a commit can depend on still holds. Until then the replica
-//! neither votes nor acknowledges, which raft tolerates like a stopped node.
+//! So the write restores exactly the entries that the replica had, except for some entries that can never be
+//! committed. The write keeps the hard state. So every vote and every acknowledgement that a commit can
+//! depend on still holds. Until then the replica neither votes nor acknowledges, which raft tolerates like a
+//! stopped node.
 //!
-//! Answers that lack an entry prove nothing here: a halted replica cannot know which voters count. If a majority lacks
-//! it, that majority elects a leader, whose first commit is the proof.
+//! Answers that lack an entry prove nothing here: a halted replica cannot know which voters count. If a
+//! majority lacks the entry, that majority elects a leader, whose first commit is the proof.
 //!
-//! **Crashes.** Before step 3 nothing has changed, and the write is atomic. A full disk refuses it as a whole.
+//! **Crashes.** Before step 3 nothing has changed, and the write is atomic. A full disk refuses it as a
+//! whole.
 //!
-//! **No race with the replacement.** A replica that waits has not lost state, so nothing replaces it. One that has given
-//! up never repairs, even after a restart.
+//! **No race with the replacement.** A replica that waits has not lost state, so nothing replaces it. A
+//! replica that has given up never repairs, even after a restart.
 //!
-//! Not here: when the node asks and gives up (`crate::runtime::cluster::entry_repairs`), and damaged entries that a
-//! checkpoint covers (`tidelog_consensus::core`).
+//! Not here: when the node asks and gives up (`crate::runtime::cluster::entry_repairs`), and damaged entries
+//! that a checkpoint covers (`tidelog_consensus::core`).
 
 pub(crate) mod copies;
 #[cfg(test)]
@@ -66,7 +75,7 @@ pub(crate) struct DamagedLog {
     last: RaftIndex,
     /// The damaged entries, in order.
     gaps: Vec<Gap>,
-    /// Whether the disk has only refused one of them.
+    /// Whether the disk has refused to read one of these entries. Such an entry may be intact.
     has_refusals: bool,
 }
 

@@ -1,20 +1,26 @@
 //! The keyring of a node: its master keys, its key files, and the key for each append.
 //!
+//! An encrypted record is lost if its key is lost. Each channel has its own keys, which are stored only
+//! *wrapped*, that is, encrypted with a master key. The catalogue (the cluster's replicated metadata) has the
+//! wrapped keys, and each node also stores them in key files.
+//!
 //! | file | content |
 //! |---|---|
-//! | `keyring` | what the broker and maintenance ask |
+//! | `keyring` | finds the key for a batch or a password |
 //! | `changes` | enabling, rotating, retiring and adopting, with the checks of all members |
 //! | `files` | the key files, and the check before a start |
-//! | `upkeep` | the task that takes the steps of [`tidelog_state::keys`] |
+//! | `upkeep` | the background task that brings new keys into the key files, the catalogue and the logs ([`tidelog_state::keys`]) |
 //!
-//! **Every node has the key files of all channels**, as it has the whole catalogue. So a split, a move or a snapshot
-//! carries no key, and a node without a data replica notices a wrong master key too.
+//! **Every node has the key files of all channels**, as it has the whole catalogue. So a split, a move or a
+//! snapshot carries no key, and a node without a data replica notices a wrong master key too.
 //!
-//! **No key is lost.** A leader uses a key only after it has synced the file. A file goes only after a confirmed catalogue
-//! shows that its channel is deleted, or after another file has the same key. If an unsafe recovery has lost keys of the
-//! catalogue, the nodes give them back from their files.
+//! **No key is lost.** A leader uses a key only after it has synced the file. A node removes a key file only
+//! after a catalogue that is confirmed to be current shows that its channel is deleted, or after another file
+//! has the same key. If an unsafe recovery has lost keys of the catalogue, the nodes restore these keys from
+//! their key files.
 //!
-//! Not here: the cipher (`tidelog_engine::encryption`), and the key files in the archive (`crate::maintenance`).
+//! Not here: the cipher (`tidelog_engine::encryption`), and the key files in the archive
+//! (`crate::maintenance`).
 
 mod changes;
 mod files;
@@ -41,7 +47,7 @@ pub(crate) use upkeep::start;
 /// What a node needs for encryption at rest.
 #[derive(Clone, Debug)]
 pub struct Encryption {
-    /// The master keys. They may be none.
+    /// The master keys. The set may be empty.
     pub master_keys: MasterKeys,
     /// The source of keys and salts.
     pub entropy: Arc<dyn Entropy>,
@@ -60,7 +66,7 @@ impl Default for Encryption {
 #[expect(missing_docs, reason = "the messages explain the errors")]
 pub enum KeysError {
     #[error(
-        "E1930 this node does not have the key of generation {generation} ready; nothing was done: retry shortly"
+        "E1930 this node does not have the key of channel generation {generation} ready; nothing was done: retry shortly"
     )]
     NotReady { generation: Generation },
     #[error(transparent)]

@@ -1,13 +1,18 @@
 //! A node: runs the raft groups of one machine, and applies their entries.
 //!
+//! The raft core and the state machines only compute. This crate gives them threads, files and connections,
+//! and does the background work that keeps a cluster healthy.
+//!
 //! [`Node::start`] takes these steps:
-//! 1. The [`runtime`] recovers the data directory. A replica that may have lost votes or entries does not start.
-//! 2. Its threads execute the effects of the raft core, and apply committed entries.
-//! 3. Its tasks register the node, and bring its replicas to the state that the catalogue intends.
+//! 1. The [`runtime`] recovers the data directory. A replica that may have lost votes or entries does not
+//!    start.
+//! 2. The runtime's threads execute the effects of the raft core, and apply committed entries.
+//! 3. The runtime's tasks register the node, and bring its replicas to the state that the catalogue (the
+//!    cluster's replicated metadata) intends.
 //! 4. Maintenance begins. Like the broker, it uses only the [`NodeHandle`](runtime::NodeHandle).
 //!
-//! The caller provides the clock, the files, the network and the executor. So the simulator runs the same code as a
-//! server.
+//! The caller provides the clock, the files, the network and the executor. So the simulator runs the same
+//! code as a server.
 //!
 //! | module | content |
 //! |---|---|
@@ -28,7 +33,6 @@ mod entry_repair;
 pub mod keys;
 mod maintenance;
 pub mod metrics;
-mod mutex;
 mod node;
 pub mod placement;
 pub mod runtime;

@@ -1,24 +1,29 @@
-//! Maintenance: the work on stored data that no client waits for.
+//! Maintenance: the background work on stored data, for which no client waits.
+//!
+//! Without maintenance, logs would grow forever, the archive would get no copies, and damage in old segments
+//! would stay unnoticed.
 //!
 //! | task | runs on | work |
 //! |---|---|---|
 //! | `retention` | leaders | removes old records, within the `limits` of their channel |
 //! | `segment_sizes` | leaders | applies a changed `segment.bytes` |
-//! | `unused` | all nodes | records which channels are in use, and deletes the others |
-//! | `compaction` | leaders | decides up to where logs are compacted |
-//! | `compactor` | all replicas | keeps only the last record of each key, up to there |
-//! | `merging` | damaged replicas | a step of the compactor: repairs segments that the replicas have compacted differently far |
+//! | `unused` | all nodes | records which channels are in use; the leader of the meta group deletes unused channels |
+//! | `compaction` | leaders | sets the goal of each log: the offset up to which it is compacted |
+//! | `compactor` | all replicas | keeps only the last record of each key, up to that goal |
+//! | `merging` | damaged replicas | a step of the compactor: repairs segments that the replicas have compacted up to different offsets |
 //! | `archiving` | leaders | copies segments and checkpoints to an object store, and makes backups |
 //! | `scrubbing` | all nodes | verifies all data once per interval |
 //!
-//! Each task that removes records asks [`NodeHandle::holds`] first. `starts` shows the answers to operators.
+//! Each task that removes old records from a log first asks [`NodeHandle::holds`] for the *holds*: the
+//! reasons why some records must stay, such as an open transaction. `starts` shows these holds to operators.
 //! `removals` reports the removed records, and `stricter` shows what new limits would remove.
 //!
-//! One `scheduler` runs the tasks, each as a task of its own. So a slow store or a long compaction delays no other
-//! kind of work.
+//! The tasks run independently of each other, and the `scheduler` has what they share. So a slow store or a
+//! long compaction delays no other kind of work. The exception is that scrubs and compactions take turns at
+//! reading the disk.
 //!
-//! Maintenance uses a node only through the methods of [`NodeHandle`]. The state behind them is private to the
-//! runtime, and the runtime knows nothing of this module.
+//! Maintenance uses a node only through the methods of [`NodeHandle`]. The state behind these methods is
+//! private to the runtime, and the runtime knows nothing of this module.
 
 mod archiving;
 mod compaction;

@@ -1,18 +1,18 @@
-//! The metrics of a node below its broker.
+//! Declares the metrics with which operators watch the layers below the broker: raft, the disk, maintenance
+//! and recovery.
 //!
-//! Not here: the metrics of the transport and the way to declare metrics ([`mod@tidelog_consensus::metrics`]), values
-//! that are read when the page is requested, such as raft's, and the page (the broker).
+//! Not here: the metrics of the transport and the way to declare metrics
+//! ([`mod@tidelog_consensus::metrics`]), values that are read when the page is requested, such as raft's, and
+//! the metrics page itself (the broker).
 
-use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_consensus::metrics;
 use tidelog_consensus::metrics::{Counter, Counters, Gauge, Histogram, OptionalGauge, Registry, Seconds};
 use tidelog_engine::directory::{OpenProgress, Progress, RecoveryCounts};
 use tidelog_state::channels::settings::{RETENTION, Setting};
-
-use crate::mutex::locked;
 
 metrics! {
     /// The metrics of consensus and of the engine.
@@ -131,7 +131,7 @@ metrics! {
 
 /// Records that one setting no longer kept.
 #[derive(Debug)]
-pub struct Removed {
+pub struct RemovalCounters {
     /// Their number.
     pub records: Counter,
     /// Bytes of their segment files, on one replica.
@@ -150,11 +150,11 @@ impl NodeMetrics {
 
     /// The records that this setting no longer kept, if it is one of [`RETENTION`].
     #[must_use]
-    pub fn removed_by(&self, setting: Setting) -> Option<Removed> {
+    pub fn removed_by(&self, setting: Setting) -> Option<RemovalCounters> {
         let of = |counters: &Counters| counters.get_or_create_owned(&[("setting", setting.name())]);
         RETENTION
             .contains(&setting)
-            .then(|| Removed { records: of(&self.removed_records), bytes: of(&self.removed_bytes) })
+            .then(|| RemovalCounters { records: of(&self.removed_records), bytes: of(&self.removed_bytes) })
     }
 
     /// The time until the disk is full, if its steady growth continues. `None` if it does
@@ -170,13 +170,13 @@ impl NodeMetrics {
 
     /// Stores the counts of recovery.
     pub fn set_recovered(&self, counts: RecoveryCounts) {
-        *locked(&self.recovered) = counts;
+        *self.recovered.lock() = counts;
     }
 
     /// The counts of recovery, as last stored.
     #[must_use]
     pub fn recovered(&self) -> RecoveryCounts {
-        *locked(&self.recovered)
+        *self.recovered.lock()
     }
 }
 

@@ -1,8 +1,9 @@
-//! Starts a node: first its runtime, then its maintenance, which needs only the handle.
+//! The entry point of this crate. It starts the runtime of a node first, and then the maintenance, which
+//! needs only the handle of the runtime.
 
 use std::sync::Arc;
 
-use crate::runtime::{self, GivenUp, NodeConfig, NodeHandle, Start, StartError, Watchdog};
+use crate::runtime::{self, DiscardedState, NodeConfig, NodeHandle, Start, StartError, Watchdog};
 use crate::{keys, maintenance};
 
 /// Starts nodes.
@@ -26,7 +27,10 @@ impl Node {
 
         let started = executor.start_blocking(async move {
             // A directory that rejoins gets its keys from the cluster, and the join checks the master keys.
-            if !matches!(config.start, Start::Rejoin { given_up: GivenUp::Promises | GivenUp::Everything }) {
+            if !matches!(
+                config.start,
+                Start::Rejoin { given_up: DiscardedState::Promises | DiscardedState::Everything }
+            ) {
                 keys::check(config.storage.as_ref(), &config.data_dir, &config.encryption.master_keys)?;
             }
 

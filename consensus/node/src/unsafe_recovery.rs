@@ -1,37 +1,43 @@
-//! Recovery of a single node whose raft log is lost, completely or for some groups. The affected
-//! groups continue with what their files still have (`remains`), and later entries are discarded.
+//! Unsafe recovery of a single node whose raft log is lost, completely or for some raft groups. It is
+//! *unsafe* because it may discard acknowledged records.
 //!
-//! An operator decides this, never the node. The raft log was the only record of the discarded
-//! entries, so nothing shows exactly what is lost. Therefore every counter is raised above all
-//! values that those entries may have used: replica ids, generations, producer ids, group ids,
-//! terms and indexes. So no later id repeats an earlier one, and no client mistakes a new
-//! generation for an old one.
+//! No other voter can supply the lost entries, so these groups cannot start. After the recovery they continue
+//! with what their files still have (`remains`), and later entries are discarded.
 //!
-//! 1. If a replica on another node is a voter of the meta group, the recovery is refused, because
-//!    the other nodes can add this node again. Learners do not prevent it, because they cannot
-//!    lead.
+//! An operator decides this, never the node. The raft log was the only record of the discarded entries, so
+//! nothing shows exactly what is lost. Therefore every counter is raised above all values that those entries
+//! may have used: replica ids, generations (the numbers of channels), producer ids, raft group ids, terms and
+//! indexes. So no later id repeats an earlier id, and no client mistakes a new generation for an old
+//! generation.
+//!
+//! 1. If a replica on another node is a voter of the meta group (the raft group that replicates the cluster's
+//!    metadata), the recovery is refused, because the other nodes can add this node again. Learners do not
+//!    prevent the recovery, because they cannot lead.
 //! 2. Groups whose raft log is intact lose nothing: the entries after their checkpoints are applied
-//!    (`intact`). If all groups are intact, the recovery is refused.
-//! 3. The raft log and the votes file are quarantined. So are logs that belong to no channel or to
-//!    no checkpoint; `tidelog import` can read them from there.
-//! 4. Each group whose only voter is on this node gets a checkpoint with one voter, whose id is
-//!    new. A group with other voters gets its missing entries from them (`action`). Groups without
-//!    a replica here do not change. The checkpoint of the meta group is written last. Until then,
-//!    the recovery can be repeated.
+//!    (`intact`). If all groups are intact and have a readable checkpoint, the recovery is refused, because
+//!    nothing is lost.
+//! 3. The raft log and the votes file are quarantined, that is, moved to `DATA/quarantine`. So are logs that
+//!    belong to no channel or to no checkpoint; `tidelog import` can read them from there.
+//! 4. Each group whose only voter is on this node gets a checkpoint with one voter, whose id is new. A group
+//!    with other voters gets its missing entries from these voters (`action`). Groups without a replica here
+//!    do not change. The checkpoint of the meta group is written last. Until that write, the recovery can be
+//!    repeated.
 //! 5. A new raft log names the replicas.
 //!
-//! If no checkpoint of a group is readable, and its only voter is on this node, the newest
-//! checkpoint is first rebuilt from the group's log files (`rebuild`). Often nothing else is lost
-//! then, and the raft log and the votes file stay. But another group may rely on what the rebuilt one
-//! has lost: with an open transaction, or with an offset beyond a log's end. Then steps 3 to 5 follow.
+//! If no checkpoint of a group is readable, and its only voter is on this node, the newest checkpoint is
+//! first rebuilt from the group's log files (`rebuild`). Often nothing else is lost then, and the raft log
+//! and the votes file stay. But another group may rely on what the rebuilt group has lost: with an open
+//! transaction, or with an offset beyond a log's end. Then steps 3 to 5 follow.
 //!
-//! The checkpoints may disagree about a split (`splits`).
+//! The checkpoints may disagree about whether a split has given some logs of a group to a new group
+//! (`splits`).
 //!
-//! Every recovery first notes its loss, so that the health verdict shows it later (`unreported`).
+//! A recovery that may lose something first notes that loss, so that the cluster's health report shows it
+//! later (`unreported`).
 //!
-//! **Limit.** After the last checkpoint of a group, a replica on another node may have become a
-//! voter. A node takes a checkpoint as soon as that happens, so this is missed only if the raft log
-//! was lost at that very moment.
+//! **Limit.** After the last checkpoint of a group, a replica on another node may have become a voter. A node
+//! takes a checkpoint as soon as that happens, so this is missed only if the raft log was lost at that very
+//! moment.
 //!
 //! Not here: the command and its confirmation (`tidelog cluster recover --accept-loss`).
 
@@ -55,7 +61,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidelog_consensus::raft_log::{
-    AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError, Resolved, begin_after_damage,
+    AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError, ResolvingLog, begin_after_damage,
 };
 use tidelog_consensus::snapshot::SnapshotError;
 use tidelog_consensus::votes::{Votes, VotesError};
@@ -73,7 +79,7 @@ use evidence::{Condition, ReplicaEvidence};
 use intact::{Reach, unless_damaged};
 pub(crate) use rebuild::only_voter;
 pub(crate) use remains::Remains;
-use state::State;
+use state::RecoveryState;
 use tidelog_wire::codes::Coded;
 
 /// The reason in the notes of quarantined files.
@@ -158,27 +164,27 @@ pub enum RecoverError {
     NoCatalogue { dir: PathBuf },
     /// A data group has lost its checkpoint files, and entries too.
     #[error(
-        "E1175 {dir}: group {group} has no checkpoint file, and its raft log has lost entries, so it cannot be rebuilt: nothing \
+        "E1175 {dir}: raft group {group} has no checkpoint file, and its raft log has lost entries, so it cannot be rebuilt: nothing \
          was changed; keep the directory, and copy the records of its channels with `tidelog import`"
     )]
     NoCheckpoint { dir: PathBuf, group: GroupId },
     /// Other nodes have voters.
     #[error(
-        "E1141 {dir}: group {group} has voters on other nodes, which may have acknowledged records that this node lost: start \
+        "E1141 {dir}: raft group {group} has voters on other nodes, which may have acknowledged records that this node lost: start \
          this node; it recovers automatically as soon as its groups have a majority without it; if replicas on other nodes \
          are halted too, give --profile or --compare-with; if their disks are lost permanently, name them with --lost-node"
     )]
     NotAlone { dir: PathBuf, group: GroupId },
     /// A halted replica on another node may have more, or may run again.
     #[error(
-        "E1161 {dir}: the replica of group {group} on node {node} is halted, and does not tell what it has: nothing was \
+        "E1161 {dir}: the replica of raft group {group} on node {node} is halted, and does not tell what it has: nothing was \
          changed; repeat the command in a minute; if that does not help, stop node {node} and name its data directory with \
          --compare-with"
     )]
     Unexamined { dir: PathBuf, group: GroupId, node: NodeId },
     /// Replicas on other nodes may repair their entries, and then have a majority without this node.
     #[error(
-        "E1168 {dir}: other replicas of group {group} have damaged entries, but may still repair them and continue the group: \
+        "E1168 {dir}: other replicas of raft group {group} have damaged entries, but may still repair them and continue the group: \
          nothing was changed; start all nodes that are left; repeat the command only if the group stays without a leader"
     )]
     MayRepair { dir: PathBuf, group: GroupId },
@@ -196,7 +202,7 @@ pub enum RecoverError {
     MajorityLeft { dir: PathBuf },
     /// The meta group has a majority elsewhere and has not retired the lost nodes yet.
     #[error(
-        "E1146 {dir}: the meta group still has a majority and has not retired the other voters of group {group}: nothing was \
+        "E1146 {dir}: the meta group still has a majority and has not retired the other voters of raft group {group}: nothing was \
          changed; start this node, replace the lost nodes, then run this command again without --lost-node"
     )]
     StillCounted { dir: PathBuf, group: GroupId },
@@ -264,7 +270,7 @@ fn end_retirement(engine: &Engine) -> Result<(), RecoverError> {
 }
 
 /// Notes the loss, unless other voters have all entries.
-fn note_loss(engine: &Engine, state: &State, now: TimestampMs) -> Result<(), RecoverError> {
+fn note_loss(engine: &Engine, state: &RecoveryState, now: TimestampMs) -> Result<(), RecoverError> {
     let Loss { kept, by_files, .. } = state.loss(engine)?;
     let cut =
         kept.into_keys().filter(|group| !state.intact.contains(group) && !state.skipped.contains_key(group));
@@ -295,7 +301,7 @@ fn recover_groups(
     storage: &Arc<dyn Storage>,
     dir: &Path,
     engine: &Arc<Engine>,
-    state: State,
+    state: RecoveryState,
 ) -> Result<Loss, RecoverError> {
     let mut loss = state.loss(engine)?;
     let newest = newest_generation(engine)?;
@@ -362,7 +368,7 @@ fn open_engine(
 }
 
 /// Opens the raft log as a start does: it may use the disk reserve, and may begin after damage.
-fn open_raft_log(storage: &Arc<dyn Storage>, engine: &Engine) -> Result<Resolved, RaftLogError> {
+fn open_raft_log(storage: &Arc<dyn Storage>, engine: &Engine) -> Result<ResolvingLog, RaftLogError> {
     open_raft_log_with(storage, engine, engine.dir())
 }
 
@@ -371,7 +377,7 @@ fn open_raft_log_with(
     storage: &Arc<dyn Storage>,
     engine: &Engine,
     data_dir: &Path,
-) -> Result<Resolved, RaftLogError> {
+) -> Result<ResolvingLog, RaftLogError> {
     let dir = engine.raft_log_dir();
     let attempt =
         || EngineLog::open(Arc::clone(storage), &dir, EngineLogOptions::SERVER, Arc::new(AbortOnSyncFailure));
@@ -381,7 +387,7 @@ fn open_raft_log_with(
             && begin_after_damage(engine, &dir, &error.to_string()).is_ok_and(|pieces| !pieces.is_empty());
         if is_shorter { open() } else { Err(error) }
     })?;
-    Ok(Resolved::new(Arc::new(stored), Arc::clone(storage), data_dir))
+    Ok(ResolvingLog::new(Arc::new(stored), Arc::clone(storage), data_dir))
 }
 
 /// Opens the data directory. Before that, intact groups get a checkpoint with all their entries.
@@ -389,10 +395,10 @@ fn open(
     storage: &Arc<dyn Storage>,
     dir: &Path,
     now: TimestampMs,
-) -> Result<(Arc<Engine>, State), RecoverError> {
+) -> Result<(Arc<Engine>, RecoveryState), RecoverError> {
     let engine = open_engine(storage, dir, now)?;
     let (_, found) = Votes::open(storage.as_ref(), dir)?;
-    let mut state = State::read(&engine, &found.votes)?;
+    let mut state = RecoveryState::read(&engine, &found.votes)?;
     let Some(raft_log) = unless_damaged(open_raft_log(storage, &engine))? else {
         state.salvage(&engine, None, Reach::Alone, |_| true, |_, _| true)?;
         return Ok((engine, state));
@@ -418,7 +424,7 @@ fn open(
             }
             kept => kept?,
         }
-        state = State::read(&engine, &found.votes)?;
+        state = RecoveryState::read(&engine, &found.votes)?;
     }
 
     state.add_missing(&engine, &raft_log, &found.votes)?;

@@ -1,17 +1,22 @@
 //! The raft core: all replicas of a node as one state machine without I/O.
 //!
-//! [`NodeCore`] takes an [`Input`] (tick, message, proposal, finished write) and returns
-//! [`Effects`] as data: messages to send, data to persist, entries to apply, replies. The runtime
+//! Bugs in consensus depend on the timing of disks, networks and clocks, so they are hard to repeat. The core
+//! therefore uses none of these. [`NodeCore`] takes an [`Input`] (tick, message, proposal, finished write)
+//! and returns [`Effects`] as data: messages to send, data to persist, entries to apply, replies. The runtime
 //! executes the effects. The simulator executes them too, with faults.
 //!
-//! One exception: the core reads the raft log itself where raft cannot wait for entries that are no
+//! There is one exception. The core reads the raft log itself if raft cannot wait for entries that are no
 //! longer in memory. That happens after a start and when leadership changes.
+//!
+//! In this module, "raft" is the crate raft-rs, which implements [Raft](https://raft.github.io/raft.pdf), and
+//! a "group" is a raft group. A **ready** is one batch of raft's output. A **persist** is one synced write
+//! with the entries and votes of all groups. A **collection** is one call of [`NodeCore::collect`].
 //!
 //! The path of an entry:
 //! 1. The leader takes [`Input::Propose`] and gives the entry to raft.
 //! 2. It persists the entry ([`Effects::persists`]) and sends it to the followers
 //!    ([`Effects::sends`]) at the same time.
-//! 3. [`Input::Persisted`] reports its own write, and responses report those of the followers.
+//! 3. [`Input::Persisted`] reports its own write, and responses report the writes of the followers.
 //! 4. Once a quorum has persisted the entry, it comes out in [`Effects::applies`], with the
 //!    proposer's token.
 //!
@@ -21,9 +26,9 @@
 //! | `replica` | one replica: raft and the state around it |
 //! | `delays` | the length of election timeouts, from measured delays |
 //! | `memory` | the memory for entries, which the replicas share |
-//! | `members` | members of a group, and the format of the entries that change them |
-//! | `membership` | the replicas that a replica knows |
-//! | `configurations` | members after such an entry, computed without a running replica |
+//! | `members` | members of a raft group, and the format of the entries that change them |
+//! | `membership` | which senders a replica knows, and when it takes messages from unknown senders |
+//! | `configurations` | members after a membership change, computed without a running replica |
 //! | `snapshot_metadata` | the data of a raft snapshot |
 //! | `check` | checks of a peer's message before raft sees it, as a table |
 //! | `start` | detection of lost state, before raft exists |
@@ -64,9 +69,9 @@ pub use configurations::members_after;
 pub use delays::Delay;
 pub use error::{CoreError, HaltReason, MessageRefusal, Remedy};
 pub use io::{
-    Answer, ApplyTask, Committed, Compaction, Effects, ExportRequest, FetchSnapshot, Halt, Input,
-    InstallSnapshot, Lane, LeaderChange, LogRead, Outgoing, Persist, Proposal, Refusal, Reply,
-    SnapshotMetadata, Staged, Token, WriteAhead,
+    Answer, ApplyTask, CommittedEntry, Compaction, Effects, ExportRequest, Halt, Input, Lane, LeaderChange,
+    LogRead, OutgoingMessage, PersistTask, Proposal, Refusal, Reply, SnapshotFetch, SnapshotInstallation,
+    SnapshotMetadata, StagingOutcome, Token, WriteAheadRequest,
 };
 pub use members::{ChangeRefusal, MemberChange, lets_another_count};
 pub use node::NodeCore;

@@ -1,15 +1,18 @@
-//! Invariants of a group: conditions that hold for each replica at any time, unless our code has a
-//! bug or the memory is damaged.
+//! Invariants of a raft group: conditions that hold for each replica at any time.
+//!
+//! A bug or damaged memory can make the state of a replica wrong. That state must not reach a checkpoint. But
+//! the process must not end either, because each restart would repeat a bug. So a broken invariant *halts* only
+//! one replica, which then takes no part in its raft group:
 //!
 //! 1. Apply and the raft core check a condition before they rely on it, in release builds too. A
 //!    check compares numbers that are at hand. Only [`GroupInvariant::SurvivesRestart`] costs more,
 //!    and the checkpointer does it in the background.
-//! 2. If the condition does not hold, this replica halts with a [`BrokenGroup`]. It writes no
-//!    checkpoint, so the state before the bug is still on disk, and the raft log has all entries.
-//!    The process and all other groups continue.
-//! 3. The node restarts the replica once, in case its memory was damaged. If an invariant does not
-//!    hold again, the replica stays halted (`tidelog_node::runtime`). If the group works without it, the
-//!    cluster replaces it. If the bug affects all replicas, all of them stop before the same entry,
+//! 2. If the condition does not hold, this replica halts with a [`BrokenGroup`]. It writes no checkpoint, so
+//!    the state before the bug is still on disk, and the raft log has all entries. The process and all other
+//!    raft groups continue.
+//! 3. The node restarts the replica once, in case its memory was damaged. If an invariant does not hold again,
+//!    the replica stays halted (`tidelog_node::runtime`). If the raft group works without the replica, the
+//!    cluster replaces the replica. If the bug affects all replicas, all of them stop before the same entry,
 //!    and a release without the bug continues there.
 //!
 //! A panic in apply has the same consequences.
@@ -70,7 +73,7 @@ impl fmt::Display for GroupInvariant {
 /// An invariant of a group does not hold on this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
-    "E1271 group {group}, entry {at}: the invariant `{invariant}` does not hold ({left}, {right}); the replica is halted \
+    "E1271 raft group {group}, entry {at}: the invariant `{invariant}` does not hold ({left}, {right}); the replica is halted \
      and no entry is lost: report this as a bug; the node restarts the replica once, and after that the cluster replaces \
      it if the group works without it; if all replicas are halted, run a release that corrects the bug"
 )]

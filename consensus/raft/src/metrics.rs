@@ -1,9 +1,11 @@
-//! The way to declare metrics, and those of the transport.
+//! A macro that declares metrics, and the metrics of the transport.
 //!
-//! [`metrics!`](crate::metrics!) declares a metric with its field, its name and its help text in one place.
-//! Counters, gauges and the text format are those of the crate `prometheus-client`.
+//! A metric needs a field, a name and a help text, and separate lists of them would drift apart. So
+//! [`metrics!`](crate::metrics!) declares all three in one place. Counters, gauges and the text format come
+//! from the crate `prometheus-client`.
 //!
-//! Not here: the other metrics of a node (`tidelog_node::metrics`), and the page (the broker).
+//! Not here: the other metrics of a node (`tidelog_node::metrics`), and the page that shows all metrics (the
+//! broker).
 
 mod histogram;
 mod optional_gauge;

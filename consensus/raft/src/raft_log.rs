@@ -1,22 +1,27 @@
-//! The raft log of a node. It holds the entries of all its groups.
+//! The raft log of a node: the entries of all its raft groups, on disk.
 //!
-//! 1. A [`GroupWrite`] describes the changes of one group. Several writes become durable with
-//!    **one** sync. An acknowledgement waits for that sync, so all groups share its cost.
-//! 2. [`RaftLog::load`] reads and checks every entry of a group before its replica starts. It
-//!    returns the terms, which then stay in memory. It reports damaged entries and does not judge
-//!    them, because a checkpoint may cover them.
+//! A replica may acknowledge an entry only after a sync, and syncs are slow. So all raft groups of a node share
+//! one raft log, and one sync covers the new entries of all raft groups.
+//!
+//! 1. A [`GroupWrite`] describes the changes of one raft group. Several such writes become durable with **one**
+//!    sync.
+//! 2. [`RaftLog::load`] reads and checks every entry of a group before its replica starts. It returns the
+//!    terms, which then stay in memory. A damaged entry is reported and is no error, because a checkpoint may
+//!    cover it.
 //! 3. [`RaftLog::compact`] drops entries that the kept checkpoints no longer need.
-//! 4. [`RaftLog::purge`] deletes old files, and names the groups whose old entries keep files
-//!    alive.
-//! 5. [`RaftLog::release_spare`] and [`RaftLog::shrink`] give space back to a full disk. A purge only limits the size.
+//! 4. [`RaftLog::purge`] deletes old files, and names the raft groups whose old entries keep files alive, so
+//!    that the caller can checkpoint and compact them.
+//! 5. [`RaftLog::release_spare`] and [`RaftLog::shrink`] give space back to a full disk. A purge is not enough
+//!    for that, because it acts only above a size limit, and keeps files for reuse.
 //!
-//! `open` syncs everything that it recovers. After a killed process the page cache may hold data
-//! that the disk does not have, and a power cut would remove entries that peers already know.
-//! After a failed sync, only writing that data again brings it to the disk.
+//! After a killed process, the page cache may hold data that the disk does not have. A power cut would then
+//! remove entries that peers already know. So `open` syncs everything that it recovers. It writes recent data
+//! again first, because after a failed sync only a new write brings that data to the disk.
 //!
-//! Two implementations pass the same conformance tests. Servers use [`EngineLog`], based on
-//! raft-engine. The simulator uses [`SimLog`], based on the engine's storage trait, and can crash
-//! it. [`Resolved`] wraps both, and reads the batches that only a segment has.
+//! Two implementations pass the same conformance tests. Servers use [`EngineLog`], based on raft-engine. The
+//! simulator uses [`SimLog`], based on the engine's storage trait, which can simulate crashes. [`ResolvingLog`]
+//! wraps either implementation, and reads large record batches back from the segments of partition logs, if the
+//! raft log has only references to them.
 //!
 //! Not here: the recent entries in memory and the rule for compaction (`crate::core`), and the
 //! durable votes (`crate::votes`).
@@ -68,7 +73,7 @@ pub use engine_log::damaged_batches::begin_after_damage;
 pub use engine_options::EngineLogOptions;
 pub use placed::NotInPlace;
 pub use references::{
-    Resolved, STORED_BYTES_MAX, WrittenAhead, is_reference, protect_references, resolve, store_batches,
+    ResolvingLog, STORED_BYTES_MAX, UnsyncedFrames, is_reference, protect_references, resolve, store_batches,
     without_batch,
 };
 pub use sim_log::{SimLog, SimLogOptions};
@@ -147,7 +152,7 @@ pub struct GroupLog {
     pub span: Option<Span>,
     /// The last entry that does not verify, is lost or cannot be read, and the error of reading it.
     pub damaged: Option<(RaftIndex, String)>,
-    /// The last of those that the disk has only refused to read. It may be intact.
+    /// The last damaged entry that the disk has only refused to read. The entry may be intact.
     pub refused: Option<RefusedEntry>,
     /// Runs of equal terms, in order. They cover the span exactly.
     pub terms: Vec<TermRun>,
@@ -239,6 +244,28 @@ impl GroupLog {
         self.span = self.span.filter(|span| index < span.last).map(|span| Span { first, ..span });
         self.damaged = Some((index, error.to_string()));
         self.note_refusal(index, error);
+        self.assert_consistent();
+    }
+
+    /// Checks in debug builds that the terms, the references and the damage agree with the span.
+    fn assert_consistent(&self) {
+        let Some(span) = self.span else { return };
+        debug_assert!(
+            self.terms.first().is_none_or(|run| run.first == span.first),
+            "the terms begin with the span"
+        );
+        debug_assert!(
+            self.terms.last().is_none_or(|run| run.first <= span.last),
+            "no term begins after the span"
+        );
+        debug_assert!(
+            self.references.first().is_none_or(|index| *index >= span.first),
+            "only references in the span are listed"
+        );
+        debug_assert!(
+            self.damaged.as_ref().is_none_or(|(index, _)| *index < span.first),
+            "the span begins after all damaged entries"
+        );
     }
 
     /// Whether the replica ever had data: the log has entries, or knows that entries are committed.
@@ -436,17 +463,17 @@ pub enum RaftLogError {
     Damaged { path: PathBuf, place: String, expected: String, found: String },
     /// The requested entry was compacted.
     #[error(
-        "E1103 group {group}: entry {asked} was compacted, the first kept entry is {first}: use a snapshot"
+        "E1103 raft group {group}: entry {asked} was compacted, the first kept entry is {first}: use a snapshot"
     )]
     Compacted { group: GroupId, asked: RaftIndex, first: RaftIndex },
     /// The requested entry is beyond the end of the log.
     #[error(
-        "E1104 group {group}: entry {asked} is not in the log, which ends before {end}: restart the node"
+        "E1104 raft group {group}: entry {asked} is not in the log, which ends before {end}: restart the node"
     )]
     Missing { group: GroupId, asked: RaftIndex, end: RaftIndex },
     /// The entries of a write leave a gap, or start below the first kept entry.
     #[error(
-        "E1105 group {group}: entries from {first} do not continue the log, which has {held}; nothing was \
+        "E1105 raft group {group}: entries from {first} do not continue the log, which has {held}; nothing was \
          written: restart the node and report this as a bug"
     )]
     Gap { group: GroupId, first: RaftIndex, held: String },

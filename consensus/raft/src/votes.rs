@@ -1,17 +1,18 @@
-//! The votes file: term and vote of each group, stored separately from the raft log.
+//! The votes file: a second copy of the term and the vote of each raft group.
 //!
-//! The raft log has the same data. The second copy *detects* a raft log that lost its end. A vote
-//! is recorded only after the raft log with that vote was synced. So a votes file ahead of the raft
-//! log proves that the log lost data.
+//! A replica that forgets its vote could vote twice in one term, and two leaders could be elected. The raft
+//! log stores the votes, but it cannot always tell that it has lost its own end. The second copy *detects*
+//! such a loss. A node records a vote here only after it has synced the raft log with that vote. So a votes
+//! file that is ahead of the raft log proves that the raft log has lost data.
 //!
-//! 1. Each group has a pair of slots, each in its own sector. A change overwrites the older slot
-//!    and is synced. After a torn write the newer slot is still valid.
+//! 1. Each raft group has a pair of slots, each in its own sector. A change overwrites the older slot and is
+//!    synced. After a torn write the newer slot is still valid.
 //! 2. Opening reads the newer valid slot of each pair. It writes the file again and syncs it before
 //!    the votes are used. After a failed sync the page cache may hold data that no later sync would
 //!    write.
-//! 3. A crash cannot damage both slots of a pair. Such a pair is reported, and the raft log's hard
-//!    state is the only record of that group's vote. Opening overwrites a block that the disk keeps refusing to read, so
-//!    its pairs count as damaged too.
+//! 3. A crash cannot damage both slots of a pair. Such a pair is reported, and the raft log then has the only
+//!    record of that raft group's vote. Opening overwrites a block that the disk keeps refusing to read, so its
+//!    pairs count as damaged too.
 //!
 //! Not here: the decision that a replica has lost state (`crate::core`).
 
@@ -72,7 +73,7 @@ pub enum VotesError {
     #[error("E1135 {path}: the disk is full: {source}; a vote waits: free space on the disk")]
     DiskFull { path: PathBuf, source: io::Error },
     /// The file is full.
-    #[error("E1111 {path}: cannot add group {group}: a node can have at most {GROUPS_MAX} groups")]
+    #[error("E1111 {path}: cannot add raft group {group}: a node can have at most {GROUPS_MAX} groups")]
     TooManyGroups { path: PathBuf, group: GroupId },
 }
 
@@ -91,7 +92,7 @@ pub struct VoteDamage {
 
 /// Votes and damage found when opening the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VotesFound {
+pub struct RecoveredVotes {
     /// The vote of each group.
     pub votes: BTreeMap<GroupId, Vote>,
     /// Pairs that do not verify.
@@ -181,25 +182,25 @@ fn checksum(position: Position, fields: &[u8]) -> u32 {
 }
 
 /// Content of a pair of sectors.
-enum PairFound {
+enum PairContent {
     Free,
     Vote { newest: Slot, second: bool },
     Damaged,
 }
 
-fn read_pair(position: Position, bytes: &[u8]) -> PairFound {
+fn read_pair(position: Position, bytes: &[u8]) -> PairContent {
     let (first, second) =
         bytes.split_at_checked(usize::try_from(SECTOR).unwrap_or(512)).unwrap_or((bytes, &[]));
     let slots = (Slot::decode(position, first).ok(), Slot::decode(second_slot(position), second).ok());
     let is_zero = |sector: &[u8]| sector.iter().all(|byte| *byte == 0);
     match slots {
-        (Some(one), Some(two)) if one.vote.group != two.vote.group => PairFound::Damaged,
-        (Some(one), Some(two)) if two.follows(&one) => PairFound::Vote { newest: two, second: true },
-        (Some(one), _) => PairFound::Vote { newest: one, second: false },
-        (None, Some(two)) => PairFound::Vote { newest: two, second: true },
+        (Some(one), Some(two)) if one.vote.group != two.vote.group => PairContent::Damaged,
+        (Some(one), Some(two)) if two.follows(&one) => PairContent::Vote { newest: two, second: true },
+        (Some(one), _) => PairContent::Vote { newest: one, second: false },
+        (None, Some(two)) => PairContent::Vote { newest: two, second: true },
         // The first write of a pair goes to its first slot. If it is torn, the vote was never used.
-        (None, None) if is_zero(second) => PairFound::Free,
-        (None, None) => PairFound::Damaged,
+        (None, None) if is_zero(second) => PairContent::Free,
+        (None, None) => PairContent::Damaged,
     }
 }
 
@@ -218,24 +219,24 @@ impl Votes {
     ///
     /// # Errors
     /// [`VotesError::Io`] if the disk failed, or the file is longer than a votes file can be.
-    pub fn open(storage: &dyn Storage, dir: &Path) -> Result<(Self, VotesFound), VotesError> {
+    pub fn open(storage: &dyn Storage, dir: &Path) -> Result<(Self, RecoveredVotes), VotesError> {
         let path = dir.join(VOTES_FILE);
         let (file, bytes) = open_file(storage, &path).map_err(|source| VotesError::Io {
             path: path.clone(),
             action: "open the votes file",
             source,
         })?;
-        let mut found = VotesFound::default();
+        let mut found = RecoveredVotes::default();
         let mut votes = Self { path, file, pairs: BTreeMap::new(), next_pair: 0, fenced: false };
         let pair_bytes = usize::try_from(PAIR).unwrap_or(1024);
 
         for (number, bytes) in (0..).zip(bytes.chunks(pair_bytes)) {
             match read_pair(position_of(number), bytes) {
-                PairFound::Free => continue,
-                PairFound::Vote { newest, second } => {
+                PairContent::Free => continue,
+                PairContent::Vote { newest, second } => {
                     votes.found(&mut found, Pair { number, newest, second });
                 }
-                PairFound::Damaged => {
+                PairContent::Damaged => {
                     found.damage.push(VoteDamage { path: votes.path.clone(), position: position_of(number) });
                 }
             }
@@ -256,7 +257,7 @@ impl Votes {
         self.file.write_at(position, &[&slot, &BEHIND_SLOT]).map_err(self.write_error("write a vote"))
     }
 
-    fn found(&mut self, found: &mut VotesFound, pair: Pair) {
+    fn found(&mut self, found: &mut RecoveredVotes, pair: Pair) {
         let vote = pair.newest.vote;
         let newer = found.votes.get(&vote.group).is_none_or(|known| (known.term) < vote.term);
         if newer {

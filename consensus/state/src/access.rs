@@ -1,10 +1,13 @@
-//! Access: users, permissions, quotas and revoked certificates. The catalogue stores them.
+//! Access: users, permissions, quotas and revoked certificates.
+//!
+//! A client may connect to any node, and must get the same rights there. So the catalogue (the cluster's
+//! metadata) stores them.
 //!
 //! | file | content |
 //! |---|---|
 //! | `command` | [`AccessChange`] |
-//! | `catalogue` | applies a change, and answers what is stored |
-//! | `restoring` | a restore from a backup that anybody may repeat |
+//! | `catalogue` | applies a change, and reads the stored items |
+//! | `restoring` | restores these items from a backup, and never brings back a removed item |
 //!
 //! Not here: the check of a request against the permissions (the broker).
 

@@ -1,14 +1,16 @@
-//! The state of a cluster, as the checkpoints in its archive describe it. A backup and a restore read it in the
-//! same way.
+//! The state of a cluster, as the checkpoints in its archive describe it. A backup and a restore read it in
+//! the same way.
 //!
-//! The groups take their checkpoints at different moments. So a checkpoint of a data group may have logs that
-//! the catalogue does not know yet, and the catalogue may have logs that no checkpoint has.
+//! The raft groups take their checkpoints at different moments, so the checkpoints can disagree. A checkpoint
+//! of a data group (a raft group with logs) may have logs that the catalogue (the cluster's metadata) does
+//! not know yet, and the catalogue may have logs that no checkpoint has.
 //!
-//! A backup has two checkpoints of each data group. The positions of readers are those of the first, and the logs those
-//! of the second. So no reader is ahead of its results.
+//! A restored consumer must not be ahead of the results that it has written. So a backup has two checkpoints
+//! of each data group. The positions of readers (cursors, offsets of consumer groups, work queues) come from
+//! the earlier checkpoint, and the logs from the later checkpoint.
 //!
-//! A split moves logs to another group, which continues their raft indexes. So if the checkpoints of several groups have a log,
-//! the one with the highest index counts.
+//! A split moves logs to a new raft group, which continues the raft indexes of the old raft group. So if the
+//! checkpoints of several raft groups have a log, the checkpoint with the highest index counts.
 //!
 //! Not here: writing the checkpoints (`tidelog_node::maintenance`), and the objects (`tidelog-archive`).
 
@@ -32,7 +34,7 @@ pub const ARCHIVE_CACHE: &str = "cache";
 /// A checkpoint has its digest, but this version cannot read it.
 #[derive(Clone, Debug, thiserror::Error, Coded)]
 #[error(
-    "E1258 the archived checkpoint of group {group} cannot be read: {why}; nothing was changed: use the release \
+    "E1258 the archived checkpoint of raft group {group} cannot be read: {why}; nothing was changed: use the release \
      that wrote it"
 )]
 pub struct UnknownCheckpoint {
@@ -40,7 +42,7 @@ pub struct UnknownCheckpoint {
     why: String,
 }
 
-/// The contents of the checkpoints of all groups.
+/// The contents of the checkpoints of all raft groups.
 #[derive(Debug, Default)]
 pub struct ArchivedState {
     /// `None` without a checkpoint of the meta group.
@@ -51,7 +53,7 @@ pub struct ArchivedState {
     groups: BTreeMap<GroupId, usize>,
     /// The logs in the checkpoints of the data groups.
     pub logs: BTreeMap<LogId, Extent>,
-    /// For the same logs: the last entry and the group of the checkpoint that counts.
+    /// For the same logs: the last entry and the raft group of the checkpoint that counts.
     owners: BTreeMap<LogId, (RaftIndex, GroupId)>,
     /// The splits in the checkpoints of the data groups, by child, each with its parent.
     pub splits: BTreeMap<GroupId, (GroupId, Split)>,
@@ -84,7 +86,8 @@ impl Extent {
 }
 
 impl ArchivedState {
-    /// Adds a checkpoint of a group. A second one of a data group must not be older, and moves no reader.
+    /// Adds a checkpoint of a group. A second checkpoint of a data group must not be older than the first. It
+    /// updates the logs, but not the positions of readers.
     ///
     /// # Errors
     /// [`UnknownCheckpoint`]: nothing was added.
@@ -141,7 +144,7 @@ impl ArchivedState {
 
         let term = i32::try_from(applied.term.get()).unwrap_or(i32::MAX);
         for LogCheckpoint { log, config, mut state, .. } in logs {
-            // A mirror continues with the epochs of its source, which are below those of this group.
+            // A mirror continues with the epochs of its source, which are below those of this raft group.
             let next = if copies.contains(&log) {
                 state.epochs.last().map_or(LeaderEpoch::ZERO, |(last, _)| *last)
             } else {
@@ -165,7 +168,7 @@ impl ArchivedState {
         self.add_decoded(group, child)
     }
 
-    /// Notes that a checkpoint of a group is lost. If it was the first one, the group has no readers.
+    /// Notes that a checkpoint of a raft group is lost. If it was the first one, the group has no readers.
     pub fn add_lost(&mut self, group: GroupId) {
         if group != GroupId::META && !self.groups.contains_key(&group) {
             self.add_first(group, Positions::default());
@@ -197,7 +200,8 @@ impl ArchivedState {
         self.logs.get(&log).copied().or_else(begin)
     }
 
-    /// The last group that is known to have had a log. The child of a split has a higher id than its parent.
+    /// The last raft group that is known to have had a log. The child of a split has a higher id than its
+    /// parent.
     #[must_use]
     pub fn group_of(&self, log: LogId) -> Option<GroupId> {
         let channel = self.catalogue.as_ref().and_then(|catalogue| catalogue.channel_of(log.generation));
@@ -301,8 +305,9 @@ impl ArchivedState {
     }
 }
 
-/// Whether a backup of the channels `wanted` has this one. An empty list stands for all, but a lost audit log must not prevent their
-/// backup.
+/// Whether a backup of the channels `wanted` includes `channel`. An empty list stands for all channels,
+/// except for an audit log that has lost a raft group. That loss must not prevent the backup of the other
+/// channels.
 #[must_use]
 pub fn is_wanted(catalogue: &Catalogue, channel: &Channel, wanted: &[String]) -> bool {
     if !wanted.is_empty() {

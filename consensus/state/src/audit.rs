@@ -1,12 +1,18 @@
-//! The audit log in the catalogue: its channel, and the changes that wait for it.
+//! The audit log in the catalogue (the cluster's metadata): its channel, and the changes that wait for it.
 //!
-//! A change and its record belong to different raft groups, so no entry can have both. The rule is that of an outbox:
-//! 1. The entry that makes the event of a change also puts it into the [`outbox`].
-//! 2. The leader of the meta group appends the oldest changes to the channel.
-//! 3. It then removes them with [`AuditCommand::Written`]. After a failover in between, the next leader repeats step 2.
+//! The audit log is a channel that says who did what. If somebody changes a channel, a permission, a member
+//! or the like, the change needs a record there. But the change and its record belong to different raft
+//! groups, so no entry can have both. The solution is the transactional outbox pattern:
+//! 1. The entry that makes a change also makes its *event*, a line that describes it. It puts the event into
+//!    the [`outbox`], a list in the catalogue.
+//! 2. The leader of the meta group (the raft group of the catalogue) appends the oldest changes to the
+//!    channel.
+//! 3. The leader then removes them with [`AuditCommand::Written`]. After a failover in between, the next
+//!    leader repeats step 2.
 //!
-//! The channel is an ordinary one with a generation from a range of its own. So it takes no number from the channels of clients,
-//! and its generation alone says what it is.
+//! The audit log is an ordinary channel, but its generation (the unique number of a channel) comes from a
+//! range of its own. So it takes no number from the channels of clients, and its generation alone identifies
+//! it.
 //!
 //! Not here: who may use the channel, its records, and logins, refusals and accesses (`tidelog-broker`).
 

@@ -1,23 +1,27 @@
-//! Checkpoints of group machines. The apply thread only copies the state; other threads sync and
-//! write.
+//! Checkpoints: the durable state of a raft group after one entry.
 //!
-//! 1. [`Machines::checkpoint_job`] copies the state of a group, lists the segments to sync, and
-//!    pins the files that the checkpoint names. So a trim in between does not unlink them.
-//! 2. [`CheckpointJob::run`] syncs the segments and then writes the checkpoint file. Apply
-//!    continues meanwhile.
-//! 3. [`Machines::checkpoint_done`] records the new checkpoint. Only then may the files of closed
-//!    logs be deleted.
+//! Without checkpoints, the raft log would grow forever, and a restart would apply all of it (section 7 of
+//! the Raft paper, <https://raft.github.io/raft.pdf>). Syncing is slow, and must not stop apply. So the apply
+//! thread only copies the state, and other threads sync and write:
 //!
-//! Two checkpoints are kept, and the raft log must reach back to the **older** one. If the newer
-//! one becomes unreadable, replay starts from the older one. A checkpoint from before a split is not kept, because another
-//! group changes the files that it names.
+//! 1. [`Machines::checkpoint_job`] copies the state of a raft group, lists the segments to sync, and pins the
+//!    files that the checkpoint names. So retention or a trim in between does not delete these files.
+//! 2. [`CheckpointJob::run`] syncs the segments, and then writes the checkpoint file. Apply continues
+//!    meanwhile.
+//! 3. [`Machines::checkpoint_done`] records the new checkpoint. Only then may the files of closed logs be
+//!    deleted.
+//!
+//! Two checkpoints are kept, and the raft log must reach back to the **older** checkpoint. If the newer
+//! checkpoint becomes unreadable, replay starts from the older checkpoint. There is one exception. A *split*
+//! gives logs to a new raft group, which then changes their files. So a checkpoint from before a split is not
+//! kept.
 //!
 //! | file | content |
 //! |---|---|
-//! | `catalogue`, `data` | the encoding of the meta group's state, and of a data group's |
+//! | `catalogue`, `data` | the encoding of the cluster's metadata; that of a raft group with logs |
 //! | `genesis` | the first checkpoint of a group |
-//! | `early_syncs` | syncs before a checkpoint |
-//! | `salvaged` | producers, transactions, consumer groups and queues after an unsafe recovery |
+//! | `early_syncs` | syncs busy logs in the background, so that a checkpoint has less to sync |
+//! | `salvaged` | repairs the state after a recovery that has lost raft entries |
 //! | `uncovered` | what the entries after a checkpoint have changed, for an import |
 
 pub(crate) mod catalogue;
@@ -46,7 +50,7 @@ pub use data::{LOGS_PER_GROUP_MAX, Positions};
 pub use early_syncs::EarlySync;
 pub use genesis::{founded_checkpoint, genesis_checkpoint, group_genesis, rebuilt_state};
 pub use salvaged::{continue_after_loss, follow_producers, follow_transactions, relies_on_lost_state};
-pub use uncovered::Uncovered;
+pub use uncovered::UncoveredChanges;
 
 /// A checkpoint to write. May run on any thread.
 #[derive(Debug)]
@@ -57,14 +61,14 @@ pub struct CheckpointJob {
     /// They are stored first, because this checkpoint no longer has their logs.
     children: Vec<FirstCheckpoint>,
     previous: EntryId,
-    taken: Taken,
+    taken: CapturedState,
     /// Held until the checkpoint is written. From then on, the checkpoint itself keeps its files.
     pin: Pin,
 }
 
 /// The state of a machine when its checkpoint was taken.
 #[derive(Debug)]
-enum Taken {
+enum CapturedState {
     Catalogue(Arc<Catalogue>),
     Logs {
         state: Box<DataState>,
@@ -73,7 +77,7 @@ enum Taken {
     },
 }
 
-impl Taken {
+impl CapturedState {
     fn encode(&self) -> Vec<u8> {
         match self {
             Self::Catalogue(catalogue) => catalogue.encode(),
@@ -101,7 +105,7 @@ impl Taken {
 
 /// A durable checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CheckpointDone {
+pub struct DurableCheckpoint {
     /// The group.
     pub group: GroupId,
     /// The last entry that the checkpoint covers.
@@ -146,7 +150,7 @@ impl CheckpointJob {
     /// - [`ApplyError::is_bug`]: the state must not be written.
     /// - Any other error: the disk failed. After a failed sync, the state of those bytes on disk is
     ///   unknown.
-    pub fn run(self) -> Result<CheckpointDone, ApplyError> {
+    pub fn run(self) -> Result<DurableCheckpoint, ApplyError> {
         self.run_with(|| false)
     }
 
@@ -154,7 +158,7 @@ impl CheckpointJob {
     ///
     /// # Errors
     /// Those of [`CheckpointJob::run`].
-    pub fn run_with(self, make_space: impl FnOnce() -> bool) -> Result<CheckpointDone, ApplyError> {
+    pub fn run_with(self, make_space: impl FnOnce() -> bool) -> Result<DurableCheckpoint, ApplyError> {
         let group = self.checkpoint.group;
         let at = self.checkpoint.applied.index;
         contain(group, || {
@@ -166,6 +170,13 @@ impl CheckpointJob {
         let mut make_space = Some(make_space);
         let failed = |source| ApplyError::Checkpoint { group, source };
         let mut store = |checkpoint: &Checkpoint, syncs: &[(LogId, SyncJob)]| {
+            // The seeded defect must reach the disk, because it proves the enumeration of crash states.
+            debug_assert!(
+                checkpoint.group != group
+                    || self.children.iter().all(FirstCheckpoint::is_stored)
+                    || seeded!(ParentBeforeChild),
+                "the children of a split have their checkpoints before the parent drops their logs"
+            );
             let synced = self.engine.sync_logs(syncs);
             synced.map_err(|(log, source)| ApplyError::CannotSync { group, log, source })?;
             let mut written = self.engine.write_checkpoint(checkpoint);
@@ -186,11 +197,11 @@ impl CheckpointJob {
         }
 
         store(&self.checkpoint, &dirty)?;
-        if let Taken::Logs { state, .. } = &self.taken {
+        if let CapturedState::Logs { state, .. } = &self.taken {
             self.engine.remove_checkpoints_before(group, state.splits.last_index()).map_err(failed)?;
         }
         drop(self.pin);
-        Ok(CheckpointDone { group, newest: self.checkpoint.applied, compact_to: self.previous.index })
+        Ok(DurableCheckpoint { group, newest: self.checkpoint.applied, compact_to: self.previous.index })
     }
 }
 
@@ -210,8 +221,9 @@ pub fn keep_logs(mut checkpoint: Checkpoint, kept: impl Fn(LogId) -> bool) -> Re
     Ok(checkpoint)
 }
 
-/// The state of a group: as a checkpoint, the syncs that it needs, and before its encoding.
-type Copied = (Checkpoint, Vec<(LogId, SyncJob)>, Taken);
+/// A copy of the state of a raft group: the checkpoint, the syncs that it needs, and the state before its
+/// encoding.
+type StateCopy = (Checkpoint, Vec<(LogId, SyncJob)>, CapturedState);
 
 impl Machines {
     /// Returns the logs of the group to sync before its next checkpoint. Each is returned once.
@@ -246,14 +258,20 @@ impl Machines {
         Some(checkpoint)
     }
 
-    fn copy(&self, group: GroupId, last_durable: EntryId) -> Option<Copied> {
+    fn copy(&self, group: GroupId, last_durable: EntryId) -> Option<StateCopy> {
         let state = self.groups.get(&group).filter(|state| !state.has_stopped)?;
         let (logs, syncs, taken) = match &state.machine {
-            Machine::Catalogue => (Vec::new(), Vec::new(), Taken::Catalogue(Arc::clone(&self.catalogue))),
+            Machine::Catalogue => {
+                (Vec::new(), Vec::new(), CapturedState::Catalogue(Arc::clone(&self.catalogue)))
+            }
             Machine::Logs(machine) if machine.has_buffers() || self.is_within_bundle(group) => return None,
             Machine::Logs(machine) => {
                 let (logs, syncs) = machine.checkpoint();
-                (logs, syncs, Taken::Logs { state: Box::new(machine.state()), cursors: machine.cursors })
+                (
+                    logs,
+                    syncs,
+                    CapturedState::Logs { state: Box::new(machine.state()), cursors: machine.cursors },
+                )
             }
         };
 
@@ -318,7 +336,7 @@ impl Machines {
     ///
     /// # Errors
     /// A file could not be deleted. The checkpoint is valid nevertheless.
-    pub fn checkpoint_done(&mut self, done: &CheckpointDone) -> Result<(), ApplyError> {
+    pub fn checkpoint_done(&mut self, done: &DurableCheckpoint) -> Result<(), ApplyError> {
         let Some(state) = self.groups.get_mut(&done.group) else { return Ok(()) };
         state.checkpointed = state.checkpointed.max(done.newest);
         match &mut state.machine {

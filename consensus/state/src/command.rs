@@ -1,18 +1,17 @@
 //! The content of a raft entry: a [`Command`], in a format that stays readable across releases.
 //!
-//! An entry has two byte strings. `context` is small; every component on the entry's way reads it.
-//! `data` is the payload. For a record batch, `data` is the batch exactly as the log stores it,
-//! which saves copies and checks. Every other command has its fields in `data`.
+//! Entries are persisted, and other releases read them. So every entry begins with a version, numbers are
+//! little-endian, lengths are checked before anything is allocated, and no byte may follow the last field.
+//! Golden bytes in `testdata/format-1/entry` pin the format. An unknown version or kind is an **error that
+//! stops apply**: skipping the entry would make this replica diverge from the other replicas.
 //!
-//! Entries are persisted, and other releases read them. So every entry begins with a version,
-//! numbers are little-endian, lengths are checked before anything is allocated, and no byte may
-//! follow the last field. Golden bytes in `testdata/format-1/entry` pin the format. An unknown
-//! version or kind is an **error that stops apply**: skipping the entry would make this replica
-//! diverge from the others.
+//! An entry has two byte strings. `context` is small, and every component on the entry's way reads it. `data`
+//! is the payload. For a record batch, `data` is the batch exactly as the log stores it, which saves copies
+//! and checks. Every other command has its fields in `data`.
 //!
-//! Each kind of command has one table: [`Command`] here, [`MetaCommand`], and the enums in the file `command.rs` of
-//! each feature. A row gives the number of the command, its fields in order, and the apply version that introduced
-//! it ([`crate::versions`]). [`tidelog_wire::fields`] encodes the fields.
+//! The commands are declared in tables: [`Command`] here, [`MetaCommand`], and the enums in the file
+//! `command.rs` of each feature. A row gives the number of the command, its fields in order, and the apply
+//! version that introduced it ([`crate::versions`]). [`tidelog_wire::fields`] encodes the fields.
 //!
 //! Not here: the effect of a command ([`crate::machine`]) and its result ([`crate::outcome`]).
 
@@ -35,13 +34,13 @@ use tidelog_wire::{encode_enum, encode_newtype};
 
 use crate::groups::ConsumerCommand;
 use crate::logs::{LogCommand, OpenLog};
-use crate::mirrors::{Fetched, LogsCommand};
+use crate::mirrors::{LogsCommand, SourceFetch};
 use crate::queues::QueueCommand;
 use crate::splits::SplitPlan;
 use crate::transactions::{Permit, TransactionCommand};
 pub(crate) use bundle::with_batches;
 pub use bundle::{BUNDLED_APPEND_BYTES_MAX, BUNDLED_APPENDS_MAX, BundledAppend, bundled_appends};
-pub use meta::{Audited, MetaCommand, Proposer};
+pub use meta::{AuditedCommand, MetaCommand, Proposer};
 
 /// Version of the entry format that this release writes, and the only one it reads.
 pub const ENTRY_VERSION: u16 = 1;
@@ -63,14 +62,14 @@ const BUNDLE: u8 = 21;
 const WITH_BATCH: [u8; 9] = [APPEND, 2, 3, APPEND_IN_TRANSACTION, APPEND_AS, 16, 19, BUNDLE, 22];
 
 encode_enum! {
-    /// A command that a group replicates and then applies.
+    /// A command that a raft group replicates and then applies.
     #[derive(Clone, Debug, PartialEq, Eq)]
     #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
     pub enum Command {
         /// Appends one record batch to a log, as the client sent it or encrypted. `append_time` is the
         /// leader's clock at the proposal. Apply checks the generation of the log, and raises the time
         /// to the log's last append time if it is lower. Data groups only.
-        1 = Append { log: LogId, append_time: TimestampMs, batch: Bytes as elsewhere InData } since 1,
+        1 = Append { log: LogId, append_time: TimestampMs, batch: Bytes as elsewhere BatchInData } since 1,
         /// As `Append`, for the oldest batch that its producer still waits for. If the log may have forgotten
         /// the producer, the batch may begin at any sequence. `inherited`: the producer may have written to
         /// an earlier log of this name, see [`Catalogue::inherits`](crate::machine::Catalogue::inherits). Data
@@ -79,7 +78,7 @@ encode_enum! {
             log: LogId,
             append_time: TimestampMs,
             inherited: bool,
-            batch: Bytes as elsewhere InData,
+            batch: Bytes as elsewhere BatchInData,
         } since 1,
         /// Appends a batch of another log with the same history, if the log ends at `base` with `chain`.
         /// So a repeated or misplaced copy changes nothing. The batch keeps the sequence numbers of its
@@ -91,10 +90,10 @@ encode_enum! {
             base: Offset,
             chain: Chain,
             after: Option<Chain>,
-            batch: Bytes as elsewhere InData,
+            batch: Bytes as elsewhere BatchInData,
         } since if is_transactional(batch) { 2 } else { 1 },
-        /// Opens logs that the catalogue placed on this group, at most [`LOGS_PER_ENTRY_MAX`]. Logs
-        /// that are already open do not change. Data groups only.
+        /// Opens logs that the catalogue placed on this raft group, at most [`LOGS_PER_ENTRY_MAX`]. Logs that
+        /// are already open do not change. Data groups only.
         4 = OpenLogs { logs: Vec<OpenLog> } since 1,
         /// Closes all logs of these generations permanently, at most [`LOGS_PER_ENTRY_MAX`]. Data
         /// groups only.
@@ -103,26 +102,28 @@ encode_enum! {
         6 = Log { log: LogId, command: LogCommand } since command.since(),
         /// Changes nothing, but has every replica take a checkpoint. Data groups only.
         7 = Checkpoint since 1,
-        /// Changes the consumer groups that this group stores. `term` is the one in which their coordinator has checked the
-        /// command. It is refused in any other, because another node may have coordinated them since. Data groups only.
+        /// Changes the consumer groups that this raft group stores. `term` is the one in which their
+        /// coordinator has checked the command. It is refused in any other, because another node may have
+        /// coordinated them since. Data groups only.
         9 = Consumers { term: Term, command: ConsumerCommand } since command.since(),
-        /// Raises the group's apply version for all later entries. The nodes of all members must
-        /// support it. It never decreases. All groups.
+        /// Raises the raft group's apply version for all later entries. The nodes of all members must support
+        /// it. It never decreases. All groups.
         8 = RaiseApplyVersion { version: u16 } since 1,
         /// Changes the catalogue. Meta group only.
         10 = Meta(command: MetaCommand) since command.since(),
-        /// As `AppendAs`, for a batch of a transaction. Refused if this group has finished the transaction. Data groups only.
+        /// As `AppendAs`, for a batch of a transaction. Refused if this raft group has finished the
+        /// transaction. Data groups only.
         11 = AppendInTransaction {
             log: LogId,
             append_time: TimestampMs,
             owner: Owner,
             permit: Box<Permit>,
             resumes: Option<bool>,
-            batch: Bytes as elsewhere InData,
+            batch: Bytes as elsewhere BatchInData,
         } since 2,
-        /// Changes the transactions that this group decides or takes part in. Data groups only.
+        /// Changes the transactions that this raft group decides or takes part in. Data groups only.
         12 = Transactions(command: TransactionCommand) since command.since(),
-        /// Changes the work queues of this group's logs. Data groups only.
+        /// Changes the work queues of this raft group's logs. Data groups only.
         13 = Queues(command: QueueCommand) since command.since(),
         /// As `Append`, for a batch of an idempotent producer that `owner` has sent. With `resumes`, as `Resume` with that
         /// value of `inherited`. Data groups only.
@@ -131,9 +132,9 @@ encode_enum! {
             append_time: TimestampMs,
             owner: Owner,
             resumes: Option<bool>,
-            batch: Bytes as elsewhere InData,
+            batch: Bytes as elsewhere BatchInData,
         } since 2,
-        /// Gives logs to a new group with the same voters. Data groups only.
+        /// Gives logs to a new raft group with the same voters. Data groups only.
         15 = Split(plan: SplitPlan) since 2,
         /// As `Append`, unless the log has a batch for this idempotency key of `owner`. Data groups only.
         16 = AppendOnce {
@@ -141,7 +142,7 @@ encode_enum! {
             append_time: TimestampMs,
             owner: Owner,
             key: IdempotencyKey,
-            batch: Bytes as elsewhere InData,
+            batch: Bytes as elsewhere BatchInData,
         } since 2,
         /// Binds an idempotency key of `owner` to its request, unless the log knows the key. Data groups only.
         17 = ReserveKey { log: LogId, owner: Owner, key: IdempotencyKey } since 2,
@@ -152,8 +153,8 @@ encode_enum! {
         19 = Mirror {
             log: LogId,
             append_time: TimestampMs,
-            copy: Box<Fetched>,
-            batches: Bytes as elsewhere InData,
+            copy: Box<SourceFetch>,
+            batches: Bytes as elsewhere BatchInData,
         } since 2,
         /// Changes the modes of logs, or the facts about their copies. Data groups only.
         20 = Mirrors(command: LogsCommand) since 2,
@@ -161,7 +162,7 @@ encode_enum! {
         /// its own outcome. Data groups only.
         21 = Bundle {
             appends: Vec<BundledAppend> as list BUNDLED_APPENDS_MAX,
-            batches: Bytes as elsewhere InData,
+            batches: Bytes as elsewhere BatchInData,
         } since 3,
         /// Appends a batch only if the log ends at `end`. With a `key` it is otherwise as `AppendOnce`, and without one as
         /// `AppendAs`. A duplicate is confirmed wherever the log ends. Data groups only.
@@ -172,7 +173,7 @@ encode_enum! {
             end: Offset,
             key: Option<IdempotencyKey>,
             resumes: Option<bool>,
-            batch: Bytes as elsewhere InData,
+            batch: Bytes as elsewhere BatchInData,
         } since 3,
     }
 }
@@ -209,20 +210,20 @@ impl Owner {
 }
 
 /// Marks a batch in the table of commands. It is the whole `data` of its entry, so it is never copied.
-struct InData;
+struct BatchInData;
 
-trait WriteElsewhere {
-    fn elsewhere(&mut self, _: &Bytes, _: InData) {}
+trait MarkedFieldWriter {
+    fn elsewhere(&mut self, _: &Bytes, _: BatchInData) {}
 }
 
-trait ReadElsewhere {
-    fn elsewhere(&mut self, _: &'static str, _: InData) -> Result<Bytes, MalformedField> {
+trait MarkedFieldReader {
+    fn elsewhere(&mut self, _: &'static str, _: BatchInData) -> Result<Bytes, MalformedField> {
         Ok(Bytes::new())
     }
 }
 
-impl WriteElsewhere for FieldWriter {}
-impl ReadElsewhere for FieldReader<'_> {}
+impl MarkedFieldWriter for FieldWriter {}
+impl MarkedFieldReader for FieldReader<'_> {}
 
 impl Command {
     /// The batch that this command appends, if any, and its log. A mirror may have several. For a bundle, ask its
@@ -452,19 +453,19 @@ pub fn items(max: u32) -> usize {
 pub enum EntryError {
     /// A release with another entry format wrote the entry.
     #[error(
-        "E1250 group {group}, entry {index} of term {term}: entry version {found}, this release reads {expected}; \
+        "E1250 raft group {group}, entry {index} of term {term}: entry version {found}, this release reads {expected}; \
          apply has stopped there: run a release that knows the version"
     )]
     UnknownVersion { group: GroupId, index: RaftIndex, term: Term, found: u16, expected: u16 },
     /// This release does not know the command.
     #[error(
-        "E1251 group {group}, entry {index} of term {term}: unknown command kind {found}; apply has stopped there: \
+        "E1251 raft group {group}, entry {index} of term {term}: unknown command kind {found}; apply has stopped there: \
          run a release that knows the command"
     )]
     UnknownKind { group: GroupId, index: RaftIndex, term: Term, found: u8 },
     /// The bytes are not a valid command.
     #[error(
-        "E1252 group {group}, entry {index} of term {term}: {what}; apply has stopped there: keep the data \
+        "E1252 raft group {group}, entry {index} of term {term}: {what}; apply has stopped there: keep the data \
          directory, compare the entry with the other replicas', and report it"
     )]
     Malformed { group: GroupId, index: RaftIndex, term: Term, what: MalformedField },

@@ -1,4 +1,4 @@
-//! Entry point for the fuzz targets: the state of a data group.
+//! Entry point for the fuzz targets. It makes the private decoder of a data group's state reachable for them.
 
 /// Decodes the state of a data machine and encodes it again.
 #[must_use]

@@ -1,14 +1,20 @@
-//! The keys of encryption at rest. Apply stores and compares them, and never needs a master key.
+//! The keys of encryption at rest. Each channel has keys of its own. They are stored only *wrapped*:
+//! encrypted with a *master key*, which the operator gives to each node. Apply stores and compares wrapped
+//! keys, and never needs a master key.
 //!
-//! Enabling and rotating take the same steps:
-//! 1. One entry names the master key, and raises the revision.
-//! 2. The leader of the meta group gives each channel a fresh key, and wraps its older keys anew.
-//! 3. The leader of each log syncs its key file, and proposes the key to the log. The log ends its segment. From then on
-//!    it refuses plain batches, and those of the keys before.
+//! Enabling encryption or rotating a key concerns the catalogue (the cluster's metadata) and every log, and
+//! no entry can change more than one raft group. So both take the same steps:
+//! 1. One entry names the master key, and raises the *revision*, which counts the enabling and the rotations.
+//! 2. The leader of the meta group (the raft group of the catalogue) gives each channel a fresh key, and
+//!    wraps the older keys of the channel with the new master key.
+//! 3. The leader of each log syncs its key file (the node's own copy of the wrapped keys), and proposes the
+//!    key to the log. The log ends its segment. From then on it refuses plain (unencrypted) batches, and
+//!    batches with earlier keys.
 //! 4. That leader reports the log to the catalogue.
 //!
-//! The remaining work follows from the state, and each command may be late or repeated. So any leader continues after
-//! a crash. A new channel takes steps 2 to 4 before it becomes active. No key leaves the catalogue before its channel.
+//! The remaining work follows from the state, and each command may be late or repeated. So any leader
+//! continues after a crash. A new channel takes steps 2 to 4 before it becomes active. No key leaves the
+//! catalogue before its channel.
 //!
 //! Not here: proposing these steps, and the key files (`tidelog_node::keys`).
 

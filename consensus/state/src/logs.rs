@@ -1,20 +1,23 @@
-//! Partition logs: appends, idempotent producers, cursors, and the removal of old records. A data group stores them.
+//! Partition logs: appends, idempotent producers, cursors, and the removal of old records.
+//!
+//! All replicas of a raft group must write the same bytes to its logs. The files of this folder apply the
+//! entries that change a log, and decide which batches are new, repeated or refused.
 //!
 //! | file | content |
 //! |---|---|
 //! | `command`, `apply` | [`LogCommand`], and its effect |
-//! | `appends` | batches are appended |
+//! | `appends` | checks and appends batches |
 //! | `bundles` | one entry appends to many logs |
 //! | `ahead` | frames of large batches are written before their entries are committed |
 //! | `buffers` | small frames wait in memory, and share a write call |
 //! | `marks` | cursors and other positions in a log |
-//! | `closed` | which generations are closed permanently |
-//! | `producer_ids` | the ids that the catalogue assigns, and which of them may be older than a channel |
-//! | `producers` | whose the idempotent producers are, and which are evicted |
-//! | `group_producers` | their limit for all logs together |
+//! | `closed` | remembers deleted channels, so that their logs never open again |
+//! | `producer_ids` | assigns producer ids, and tells whether a producer may be older than a channel |
+//! | `producers` | which client owns each idempotent producer, and which producers are evicted |
+//! | `group_producers` | limits the producers in all logs of a raft group |
 //! | `retry_hashes` | whether a retry has the same records, also if they are encrypted |
 //! | `idempotency` | the keys of requests that clients may repeat |
-//! | `expiry`, `expiry_commands` | which producers have expired; when a leader proposes to remove them, and old keys |
+//! | `expiry`, `expiry_commands` | which producers have expired; when a leader proposes to remove producers and idempotency keys |
 //!
 //! Not here: segments and their recovery ([`tidelog_engine::log`]).
 
@@ -36,7 +39,7 @@ mod retry_hashes;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use appends::{Append, Candidate, Judged, Source, is_damage, judge};
+pub(crate) use appends::{Append, BatchVerdict, Candidate, Source, is_damage, judge};
 pub(crate) use closed::{CLOSED_MAX, ClosedGenerations};
 pub use command::{LogCommand, OpenLog};
 pub use expiry::EXPIRY_MS;

@@ -1,27 +1,32 @@
-//! Apply: turns committed entries into logs and the catalogue, identically on every replica.
+//! Apply: turns committed entries into logs and the catalogue (the cluster's metadata), identically on every
+//! replica.
 //!
-//! Each group has a state machine. It is restored from the group's newest checkpoint and then
-//! applies every later entry in order. Group 0 has the catalogue, the other groups have logs.
-//! **Same entries, same bytes**: an outcome depends only on the machine's state and the entry,
-//! never on a clock, another group or a local failure. So the log files are identical on all
-//! replicas, and a checkpoint can be taken after any entry.
+//! If two replicas computed different results from one entry, a failover would change records that clients
+//! have seen. So the rule is **same entries, same bytes**: an outcome depends only on the entry and on the
+//! state of its raft group. It never depends on a clock, another raft group or a local failure. So all
+//! replicas that have compacted a log equally far have the same bytes in it, and a checkpoint can be taken
+//! after any entry.
 //!
-//! If this node cannot write, the group stops here. The entry is neither applied nor skipped, and
-//! no later entry is applied. The other replicas of the group continue. If a committed command is
-//! not allowed, its outcome is a [`Refusal`].
+//! Each raft group has a state machine. A node restores the machine from the newest checkpoint, and then
+//! applies every later entry in order. Raft group 0 has the catalogue, and the other raft groups have logs.
 //!
-//! [`Machines::reconcile`] returns the proposals that bring the groups closer to the catalogue's
-//! intent.
+//! A command can fail in two ways:
+//! - The command is not allowed. Its outcome is the same [`Refusal`] on every replica, and apply continues.
+//! - This node cannot write. The raft group stops on this node: the entry is neither applied nor skipped, and
+//!   no later entry is applied. The other replicas continue.
+//!
+//! [`Machines::reconcile`] returns the proposals that bring the raft groups closer to what the catalogue asks
+//! for.
 //!
 //! | file | content |
 //! |---|---|
-//! | `catalogue`, `data` | the machines of the meta group and of a data group; each passes a command to its feature |
+//! | `catalogue`, `data` | the machines of raft group 0 and of a raft group with logs; each passes a command to its feature |
 //! | `error` | why apply stops on this replica |
 //! | `readers` | what threads that serve clients see |
 //! | `table_sizes` | when the tables of producers and transactions are full |
 //!
-//! Not here: threads, and returning outcomes to proposers (`tidelog-node`); which entries are
-//! committed ([`tidelog_consensus::core`]).
+//! Not here: threads, and returning outcomes to proposers (`tidelog-node`); which entries are committed
+//! ([`tidelog_consensus::core`]).
 
 pub(crate) mod catalogue;
 pub(crate) mod data;
@@ -34,9 +39,9 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidelog_consensus::core::{ApplyTask, CheckpointFacts, Committed, Token, WriteAhead};
+use tidelog_consensus::core::{ApplyTask, CheckpointFacts, CommittedEntry, Token, WriteAheadRequest};
 use tidelog_consensus::invariants::{GroupInvariant, at_most, check, equal};
-use tidelog_consensus::raft_log::WrittenAhead;
+use tidelog_consensus::raft_log::UnsyncedFrames;
 use tidelog_engine::log::SpaceAhead;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Members};
 use tidelog_engine::seeded;
@@ -74,7 +79,7 @@ pub struct Machines {
 
 /// The result of an [`ApplyTask`].
 #[derive(Debug)]
-pub struct Applied {
+pub struct ApplyResult {
     /// One outcome for each applied entry that has a command, in order.
     pub outcomes: Vec<(Option<Token>, Outcome)>,
     /// The group's last applied entry.
@@ -85,7 +90,7 @@ pub struct Applied {
     /// The entries that were not applied, starting with the one that stopped the task. They are
     /// committed, so the other replicas of the group apply them. Pass them again if
     /// [`ApplyError::is_transient`].
-    pub rest: Vec<Committed>,
+    pub rest: Vec<CommittedEntry>,
 }
 
 #[derive(Debug)]
@@ -185,7 +190,9 @@ impl Machines {
                 .map_err(|source| ApplyError::Checkpoint { group, source })?
                 .ok_or(ApplyError::NoCheckpoint { group })?;
             let closed = self.closed_logs.get(&group).cloned().unwrap_or_default();
+            let covered = loaded.newest.applied;
             let mut machine = self.restore(with_damage(loaded.newest, &closed))?;
+            debug_assert_eq!(machine.applied, covered, "apply continues exactly behind the checkpoint");
             if let Machine::Logs(logs) = &mut machine.machine {
                 logs.remove_missing(&closed)?;
             }
@@ -253,11 +260,15 @@ impl Machines {
 
     /// Takes back the result of [`Machines::lend`].
     pub fn take_back(&mut self, lent: Self) {
+        debug_assert!(
+            lent.groups.keys().all(|group| !self.groups.contains_key(group)),
+            "a raft group has one machine, also while it is lent"
+        );
         self.groups.extend(lent.groups);
     }
 
     /// Applies committed entries in order and stops at the first error.
-    pub fn apply(&mut self, task: ApplyTask) -> Applied {
+    pub fn apply(&mut self, task: ApplyTask) -> ApplyResult {
         let ApplyTask { group, mut entries } = task;
         let mut outcomes = Vec::with_capacity(entries.len());
         let mut done = 0;
@@ -267,14 +278,14 @@ impl Machines {
         }
 
         let rest = entries.split_off(done.min(entries.len()));
-        Applied { outcomes, applied: self.applied(group).unwrap_or_default(), stopped, rest }
+        ApplyResult { outcomes, applied: self.applied(group).unwrap_or_default(), stopped, rest }
     }
 
     /// Applies `entries` and counts them in `done`.
     fn apply_all(
         &mut self,
         group: GroupId,
-        entries: &[Committed],
+        entries: &[CommittedEntry],
         done: &mut usize,
         outcomes: &mut Vec<(Option<Token>, Outcome)>,
     ) -> Result<(), ApplyError> {
@@ -292,6 +303,10 @@ impl Machines {
         let Some(state) = self.groups.get(&group) else { return Ok(()) };
         let checkpointed = state.checkpointed.index;
         let applied = state.applied.index;
+        debug_assert!(
+            entries.last().is_none_or(|last| last.index == applied),
+            "a task ends at its last entry"
+        );
         let checked = at_most(GroupInvariant::CheckpointIsApplied, checkpointed.get(), applied.get());
         Ok(checked.map_err(|found| found.of(group, applied))?)
     }
@@ -301,7 +316,7 @@ impl Machines {
     fn apply_appends(
         &mut self,
         group: GroupId,
-        entries: &[Committed],
+        entries: &[CommittedEntry],
         outcomes: &mut Vec<(Option<Token>, Outcome)>,
     ) -> Option<(usize, Result<(), ApplyError>)> {
         let state = self.groups.get_mut(&group).filter(|state| !state.has_stopped)?;
@@ -329,6 +344,10 @@ impl Machines {
         let mut applied = Vec::with_capacity(appends.len());
         let expected = appends.len();
         let result = logs.append_all(log, appends, &mut applied);
+        debug_assert!(
+            logs.is_open(log) || applied.iter().all(|outcome| matches!(outcome, Outcome::Refused(_))),
+            "a batch is appended only to the log that its entry names"
+        );
         let count = applied.len();
         if let (Ok(()), Err(found)) = (&result, equal(GroupInvariant::OutcomePerAppend, count, expected)) {
             return Some((0, Err(found.of(group, state.applied.index).into())));
@@ -341,7 +360,11 @@ impl Machines {
         Some((count, result))
     }
 
-    fn apply_entry(&mut self, group: GroupId, committed: &Committed) -> Result<Option<Outcome>, ApplyError> {
+    fn apply_entry(
+        &mut self,
+        group: GroupId,
+        committed: &CommittedEntry,
+    ) -> Result<Option<Outcome>, ApplyError> {
         let state = self.groups.get_mut(&group).ok_or(ApplyError::UnknownGroup { group })?;
         if state.has_stopped {
             return Err(ApplyError::Stopped { group, at: state.applied.index });
@@ -412,11 +435,12 @@ impl Machines {
     /// A bug. The group is stopped.
     pub fn write_ahead(
         &mut self,
-        request: &WriteAhead,
-        written: &mut WrittenAhead,
+        request: &WriteAheadRequest,
+        written: &mut UnsyncedFrames,
     ) -> Result<u64, ApplyError> {
-        let WriteAhead { group, logs, unapplied } = request;
-        // The checkpoint must show version and voters. It keeps release 0.1 from starting, and warns offline tools.
+        let WriteAheadRequest { group, logs, unapplied } = request;
+        // A checkpoint on disk must already have the current apply version and voters. That version keeps
+        // release 0.1 from starting, and offline tools learn that segments may end in uncommitted frames.
         let is_able = |state: &&mut GroupMachine| {
             !state.has_stopped
                 && state.apply_version >= Checkpoint::REFERENCES_VERSION

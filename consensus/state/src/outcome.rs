@@ -1,13 +1,17 @@
-//! The result of an applied command. It is the same on every replica, because apply is
-//! deterministic.
+//! The result of an applied command, which its proposer waits for. It is the same on every replica, because
+//! apply is deterministic.
 //!
-//! A [`Refusal`] is an outcome too: the command was committed, and applying it changed nothing. The
-//! reason depends only on the group's log and state. A local failure, such as a full disk, is not
-//! an outcome. It stops apply, see [`crate::machine::ApplyError`].
+//! A [`Refusal`] is an outcome too: the command was committed, but not carried out. A refusal normally
+//! changes nothing. The main exception is a refused write of a transaction, which may already have aborted an
+//! older transaction of its producer. The reason depends only on the entries and the state of the raft group.
+//! A local failure, such as a full disk, is not an outcome. It stops apply: see
+//! [`crate::machine::ApplyError`].
 //!
-//! Outcomes are never stored. They have an encoding, because a node that forwards a command gets its outcome.
+//! Outcomes are never stored. They have an encoding, because a node that forwards a command gets its outcome
+//! over the network.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::codes::Coded;
@@ -61,15 +65,15 @@ encode_enum! {
         10 = CursorDeleted,
         /// The consumer groups have the change, or already had it.
         11 = ConsumersChanged,
-        /// The apply version of the group.
+        /// The apply version of the raft group.
         12 = ApplyVersionRaised { version: u16 },
         /// The catalogue has the node's record.
         13 = NodeRegistered,
-        /// The group has the change, or already had it.
+        /// The raft group has the change, or already had it.
         14 = Noted,
-        /// The catalogue has the group.
+        /// The catalogue has the raft group.
         15 = GroupCreated { group: GroupId },
-        /// The catalogue has a replica of the group on the node.
+        /// The catalogue has a replica of the raft group on the node.
         16 = ReplicaPlaced { replica: ReplicaId },
         /// One result for each channel, in the order of the command: its generation.
         17 = ChannelsCreated(results: Vec<Result<Generation, Refusal>>),
@@ -77,18 +81,18 @@ encode_enum! {
         18 = ChannelsDeleted(results: Vec<Result<(), Refusal>>),
         /// A new producer id, never assigned before.
         19 = ProducerMinted(producer: ProducerId),
-        /// The command was committed and changed nothing.
+        /// The command was committed, but not carried out.
         20 = Refused(refusal: Refusal),
         /// The catalogue has the notes of a node, or already had them.
         21 = Recorded,
         /// The coordinator has the change, or already had it. `producer` is the current run of the transactional id,
         /// and `open` the number of its open transaction.
         22 = Transactional { producer: ProducerEpoch, open: Option<u64> },
-        /// The transactions of the group have the change, or already had it.
+        /// The transactions of the raft group have the change, or already had it.
         23 = TransactionsChanged,
         /// The queues have the change. It is their new revision.
         24 = QueuesChanged { revision: RaftIndex },
-        /// The group has given logs to this new one.
+        /// The raft group has given logs to this new one.
         25 = GroupSplit { child: GroupId },
         /// The idempotency key belongs to this request, whose records are distributed over so many partitions.
         26 = KeyReserved { partitions: u32 },
@@ -97,25 +101,63 @@ encode_enum! {
         /// The mirrored log has the batches, and ends here. `trimmed`: the source starts above its previous start.
         28 = Mirrored { end: Offset, chain: Chain, trimmed: bool },
         /// One outcome for each append of a bundle, in order. No node forwards a bundle, so none sends this outcome.
-        29 = Bundled(outcomes: Vec<Outcome> as elsewhere NotSent),
+        29 = Bundled(outcomes: Vec<Outcome> as elsewhere OmittedField),
     }
 }
 
 /// Marks a field that the encoding leaves out. An outcome within an outcome would need a recursive decoder.
-struct NotSent;
+struct OmittedField;
 
-trait WriteElsewhere {
-    fn elsewhere(&mut self, _: &[Outcome], _: NotSent) {}
+trait MarkedFieldWriter {
+    fn elsewhere(&mut self, _: &[Outcome], _: OmittedField) {}
 }
 
-trait ReadElsewhere {
-    fn elsewhere(&mut self, field: &'static str, _: NotSent) -> Result<Vec<Outcome>, MalformedField> {
+trait MarkedFieldReader {
+    fn elsewhere(&mut self, field: &'static str, _: OmittedField) -> Result<Vec<Outcome>, MalformedField> {
         Err(MalformedField { field, problem: "is never sent" })
     }
 }
 
-impl WriteElsewhere for FieldWriter {}
-impl ReadElsewhere for FieldReader<'_> {}
+impl MarkedFieldWriter for FieldWriter {}
+impl MarkedFieldReader for FieldReader<'_> {}
+
+/// The kind of the outcome in words, for the message about an outcome that its receiver did not expect.
+impl fmt::Display for Outcome {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match self {
+            Self::Refused(refusal) => return write!(out, "refused: {refusal}"),
+            Self::Appended { .. } => "records were appended",
+            Self::LogsOpened => "logs were opened",
+            Self::LogsClosed => "logs were closed",
+            Self::LogStartSet { .. } => "the log start was set",
+            Self::CompactionGoalSet(_) => "the goal of compaction was set",
+            Self::SegmentEnded => "a segment was ended",
+            Self::CheckpointDue => "a checkpoint is due",
+            Self::ProducersExpired => "producers have expired",
+            Self::CursorSet { .. } => "a cursor was set",
+            Self::CursorDeleted => "a cursor was deleted",
+            Self::ConsumersChanged => "consumer groups were changed",
+            Self::ApplyVersionRaised { .. } => "the apply version was raised",
+            Self::NodeRegistered => "a node was registered",
+            Self::Noted => "the command was noted",
+            Self::GroupCreated { .. } => "a raft group was created",
+            Self::ReplicaPlaced { .. } => "a replica was placed",
+            Self::ChannelsCreated(_) => "results of creating channels",
+            Self::ChannelsDeleted(_) => "results of deleting channels",
+            Self::ProducerMinted(_) => "a producer id was issued",
+            Self::Recorded => "the command was recorded",
+            Self::Transactional { .. } => "the state of a transactional id",
+            Self::TransactionsChanged => "transactions were changed",
+            Self::QueuesChanged { .. } => "work queues were changed",
+            Self::GroupSplit { .. } => "a raft group was split",
+            Self::KeyReserved { .. } => "a key was reserved",
+            Self::KeysExpired => "keys have expired",
+            Self::Mirrored { .. } => "records were mirrored",
+            Self::Bundled(_) => "results of several commands",
+        };
+        out.write_str(text)
+    }
+}
 
 impl Outcome {
     /// The outcome of each [part](crate::command::Command::into_parts) of its command.
@@ -162,15 +204,15 @@ impl Outcome {
 }
 
 encode_enum! {
-    /// The reason why a command changed nothing.
+    /// The reason why a command was not carried out.
     #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
     #[expect(missing_docs, reason = "the messages explain the fields")]
     pub enum Refusal {
-        /// This group never opened the log.
-        #[error("log {log} is not open in this group")]
+        /// This raft group never opened the log.
+        #[error("{log:#} is not open in this raft group")]
         1 = LogUnknown { log: LogId },
         /// The channel of the log was deleted.
-        #[error("log {log} is closed: its channel was deleted")]
+        #[error("{log:#} is closed: its channel was deleted")]
         2 = LogClosed { log: LogId },
         /// The bytes are not exactly one valid record batch.
         #[error("the batch is not valid: {reason}")]
@@ -187,20 +229,20 @@ encode_enum! {
         #[error("producer {producer}: epoch {found} is fenced by epoch {current}")]
         6 = ProducerFenced { producer: ProducerId, current: i16, found: i16 },
         /// The leader epoch reached its maximum. The channel must be created again with another name.
-        #[error("log {log}: the leader epochs are exhausted; create a channel with another name")]
+        #[error("{log:#}: the leader epochs are exhausted; create a channel with another name")]
         7 = EpochExhausted { log: LogId },
         /// The offset is outside the log.
-        #[error("log {log}: offset {asked} is outside {start}..={end}")]
+        #[error("{log:#}: offset {asked} is outside {start}..={end}")]
         8 = OffsetOutOfRange { log: LogId, asked: Offset, start: Offset, end: Offset },
         /// A copied batch does not continue the log: another writer has appended, or the batch was copied
         /// before.
-        #[error("log {log}: the batch is for offset {asked}, but the log ends at {end} with chain {chain}")]
+        #[error("{log:#}: the batch is for offset {asked}, but the log ends at {end} with chain {chain}")]
         9 = OtherHistory { log: LogId, asked: Offset, end: Offset, chain: Chain },
-        /// The group has the maximum number of logs.
-        #[error("the group already has {max} logs, the maximum")]
+        /// The raft group has the maximum number of logs.
+        #[error("the raft group already has {max} logs, the maximum")]
         10 = TooManyLogs { max: u32 },
         /// A catalogue command reached a data group, or a data command the meta group.
-        #[error("group {group} does not accept this command")]
+        #[error("raft group {group} does not accept this command")]
         11 = WrongGroup { group: GroupId },
         /// The record comes from an older start of the node.
         #[error("node {node}: boot epoch {found} is older than the known one, {known}")]
@@ -238,27 +280,27 @@ encode_enum! {
         /// number.
         #[error("{asked} replicas need {needed} nodes, since a channel has 1, 3 or 5; there are {nodes}")]
         20 = TooFewNodesForReplicas { asked: u32, needed: u32, nodes: u32 },
-        /// The group does not exist.
-        #[error("there is no group {group}")]
+        /// The raft group does not exist.
+        #[error("there is no raft group {group}")]
         21 = UnknownGroup { group: GroupId },
-        /// The new group does not have the next free group id.
-        #[error("group {asked} cannot be created: the next group id is {next}")]
+        /// The new raft group does not have the next free group id.
+        #[error("raft group {asked} cannot be created: the next id is {next}")]
         22 = GroupOutOfTurn { asked: GroupId, next: GroupId },
-        /// The cluster has the maximum number of groups.
-        #[error("the cluster already has {max} groups, the maximum")]
+        /// The cluster has the maximum number of raft groups.
+        #[error("the cluster already has {max} raft groups, the maximum")]
         23 = TooManyGroups { max: u32 },
-        /// The group does not have this replica.
-        #[error("group {group} has no replica {replica}")]
+        /// The raft group does not have this replica.
+        #[error("raft group {group} has no replica {replica}")]
         24 = UnknownReplica { group: GroupId, replica: ReplicaId },
-        /// The group would lose its only voter.
-        #[error("replica {replica} is the only voter of group {group}")]
+        /// The raft group would lose its only voter.
+        #[error("replica {replica} is the only voter of raft group {group}")]
         25 = LastVoter { group: GroupId, replica: ReplicaId },
         /// The log has the maximum number of cursors.
-        #[error("log {log} already has {max} cursors, the maximum")]
+        #[error("{log:#} already has {max} cursors, the maximum")]
         26 = TooManyCursors { log: LogId, max: u32 },
         /// The raft group cannot store more consumer groups or offsets.
         #[error(
-            "consumer groups reach a limit: {groups_max} groups or {bytes_max} bytes in one raft group; \
+            "consumer groups reach a limit: {groups_max} consumer groups or {bytes_max} bytes in one raft group; \
              delete consumer groups that are not in use"
         )]
         27 = ConsumersFull { groups_max: u32, bytes_max: u64 },
@@ -277,8 +319,9 @@ encode_enum! {
             "a node supports only apply version {supported}, this command needs {needed}: upgrade all nodes and start them"
         )]
         29 = UpgradeIncomplete { supported: u16, needed: u16 },
-        /// All nodes support the command, but the group has not adopted its apply version yet. Retry shortly.
-        #[error("group {group} still uses apply version {current}, this command needs {needed}; retry shortly")]
+        /// All nodes support the command, but the raft group has not adopted its apply version yet. Retry
+        /// shortly.
+        #[error("raft group {group} still uses apply version {current}, this command needs {needed}; retry shortly")]
         30 = ApplyVersionTooLow { group: GroupId, current: u16, needed: u16 },
         /// The node's release does not support the apply version of the cluster.
         #[error(
@@ -299,7 +342,7 @@ encode_enum! {
         #[error("the channel is being deleted, as generation {generation}; retry shortly")]
         35 = ChannelBeingDeleted { generation: Generation },
         /// Another channel has this UUID. Choose another UUID.
-        #[error("generation {generation} already has this UUID")]
+        #[error("another channel, with generation {generation}, already has this UUID")]
         36 = UuidTaken { generation: Generation },
         /// No channel has this generation, or no longer.
         #[error("no channel has generation {generation}")]
@@ -311,10 +354,10 @@ encode_enum! {
         #[error("{asked} partitions are fewer than the {present} that the channel has")]
         39 = FewerPartitions { asked: u32, present: u32 },
         /// The logs of the channel are not open yet. Retry shortly.
-        #[error("the logs of generation {generation} are not open yet; retry shortly")]
+        #[error("the partitions of channel generation {generation} are not open yet; retry shortly")]
         40 = ChannelNotOpen { generation: Generation },
         /// The catalogue has the maximum number of default settings.
-        #[error("there are already default settings for {max} beginnings of channel names, the maximum")]
+        #[error("there are already default settings for {max} name prefixes such as `logs.*`, the maximum")]
         41 = TooManyDefaults { max: u32 },
         /// A value that the setting cannot have.
         #[error("setting {name}: the value {value} is not allowed")]
@@ -365,16 +408,16 @@ encode_enum! {
         #[error("{reason}")]
         56 = Queue { reason: QueueRefusal },
         /// The owner of the batch has its share of the log's producers. Retry later.
-        #[error("log {log}: this principal has {active} active producers, which is its share")]
+        #[error("{log:#}: this principal has {active} active producers, which is its share")]
         57 = TooManyProducers { log: LogId, active: u64 },
-        /// A new leader has proposed the batch before it knew the apply version of its group. Retry.
+        /// A new leader has proposed the batch before it knew the apply version of its raft group. Retry.
         #[error("producer {producer} has an owner, but the entry names none")]
         58 = OwnerMissing { producer: ProducerId },
         /// The plan of a split is out of date.
-        #[error("group {group} cannot be split now: it is changing, or does not have all of these logs open")]
+        #[error("raft group {group} cannot be split now: it is changing, or does not have all of these logs open")]
         59 = CannotSplit { group: GroupId },
-        /// A split has given the log to another group. Nothing was changed.
-        #[error("log {log} has moved to group {group}; retry there")]
+        /// A split has given the log to another raft group. Nothing was changed.
+        #[error("{log:#} has moved to raft group {group}; retry there")]
         60 = LogMoved { log: LogId, group: GroupId },
         /// No other node could take the leaders.
         #[error("node {node} is the last one that may lead: add a node, or undo the drain of another one")]
@@ -382,20 +425,20 @@ encode_enum! {
         /// A setting of the balance is too low.
         #[error("{asked} {what}; allowed are at least {min}")]
         62 = BalanceOutOfRange { what: String, asked: u64, min: u64 },
-        /// The plan for the replicas of a group is out of date.
-        #[error("group {group} has changed since this step was planned")]
+        /// The plan for the replicas of a raft group is out of date.
+        #[error("raft group {group} has changed since this step was planned")]
         63 = StalePlan { group: GroupId },
         /// An earlier request had the same idempotency key, but records with the hash `content`.
         #[error("the idempotency key belongs to another request")]
         64 = KeyReused { content: u64 },
-        /// The owner has its share of the group's idempotency keys. Retry later.
+        /// The owner has its share of the raft group's idempotency keys. Retry later.
         #[error("this principal has {kept} idempotency keys, which is its share")]
         65 = TooManyKeys { kept: u64 },
         /// An earlier attempt of the request has distributed its records differently.
         #[error("the first request with this idempotency key has found {partitions} partitions")]
         66 = OtherPartitions { partitions: u32 },
         /// The log is read-only or mirrored, or cannot take a copy.
-        #[error("log {log}: {reason}")]
+        #[error("{log:#}: {reason}")]
         67 = Mode { log: LogId, reason: ModeRefusal },
         /// The mirrors of the cluster do not allow the command.
         #[error("{reason}")]
@@ -404,7 +447,7 @@ encode_enum! {
         #[error("{reason}")]
         69 = Keys { reason: KeyRefusal },
         /// The batch is plain or has an earlier key, because the log got its key while the batch was on its way. Retry.
-        #[error("log {log} has got a new key; retry")]
+        #[error("{log:#} has got a new key; retry")]
         70 = StaleKey { log: LogId },
         /// The trial of cluster settings has ended, or is out of date.
         #[error("another change of the cluster settings has come between, or the trial has timed out; repeat the command")]

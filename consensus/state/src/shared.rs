@@ -1,12 +1,17 @@
-//! State that apply shares with readers on other threads.
+//! State that apply changes while threads that serve clients read it.
+//!
+//! A read-write lock protects the value. Only apply writes, and it waits for readers, so each read must be
+//! short.
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
+
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// A value that its clones share. Only apply changes it.
 #[derive(Clone, Debug, Default)]
-pub struct Shared<T>(Arc<RwLock<T>>);
+pub struct SharedState<T>(Arc<RwLock<T>>);
 
-impl<T> Shared<T> {
+impl<T> SharedState<T> {
     pub(crate) fn new(value: T) -> Self {
         Self(Arc::new(RwLock::new(value)))
     }
@@ -21,10 +26,10 @@ impl<T> Shared<T> {
     }
 
     pub(crate) fn view(&self) -> RwLockReadGuard<'_, T> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, T> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }

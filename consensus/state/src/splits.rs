@@ -1,20 +1,27 @@
-//! Splits: a data group, the *parent*, gives some of its logs to a new group on the same nodes, its *child*. No record is copied.
+//! Splits: a raft group, the *parent*, gives some of its logs to a new raft group on the same nodes, its
+//! *child*.
 //!
-//! 1. The catalogue plans the split, and reserves the id of the child.
-//! 2. One entry of the parent is the split. Each replica that applies it derives the first checkpoint of the child, and
-//!    stores it before its own next one. The parent refuses all later commands for these logs.
+//! All logs of a raft group have the same replicas and the same leader. So some of these logs can move to
+//! other nodes only if they get a raft group of their own. A split does that, and copies no record. The idea
+//! is TiKV's split of a region.
+//!
+//! 1. The catalogue (the cluster's metadata) plans the split, and reserves the id of the child.
+//! 2. One entry of the parent is the split. Each replica that applies this entry derives the first checkpoint
+//!    of the child, and stores it before the next checkpoint of the parent. The parent refuses all later
+//!    commands for these logs.
 //! 3. The leader of the parent reports the split. The catalogue then has the child, and sends clients there.
 //!
-//! The child continues the raft indexes and terms of its parent, so those in the frames of a log never fall. Each step can be
-//! repeated, and none is undone. `docs/design/splits.md` has the reasons. The idea is TiKV's split of a region.
+//! The child continues the raft indexes and terms of its parent, so the indexes and terms in the frames of a
+//! log never fall. Each step can be repeated, and no step is undone. `docs/design/splits.md` has the reasons.
 //!
 //! | file | content |
 //! |---|---|
 //! | `catalogue` | steps 1 and 3 |
 //! | `apply` | step 2 |
-//! | `checkpoints` | checkpoints of different ages, in a recovery or a restore |
+//! | `checkpoints` | makes checkpoints from before and after a split agree, in a recovery or a restore |
 //!
-//! Not here: when to split (`tidelog_node::placement`), and when a node starts the child (`tidelog_node::runtime`).
+//! Not here: when to split (`tidelog_node::placement`), and when a node starts the child
+//! (`tidelog_node::runtime`).
 
 mod apply;
 mod catalogue;

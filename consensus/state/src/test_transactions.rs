@@ -4,7 +4,7 @@ use tidelog_state::command::{Command, Owner};
 use tidelog_state::transactions::{Permit, Transaction, TransactionCommand};
 use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, TransactionEnd};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, TransactionEnd};
 
 pub(crate) const TIME: TimestampMs = TimestampMs(1_000);
 /// A coordinator that is another group than the one under test.
@@ -26,7 +26,7 @@ pub(crate) fn permit(producer: i64, number: u64) -> Permit {
 /// One record in a transaction.
 pub(crate) fn batch(ProducerEpoch { id, epoch }: ProducerEpoch, first_sequence: i32, value: &[u8]) -> Batch {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(builder.push(TIME, None, Some(value), &[]), Ok(Pushed::Taken));
+    assert_eq!(builder.push(TIME, None, Some(value), &[]), Ok(PushOutcome::Taken));
     builder.build(Some(ProducerStamp { id, epoch, first_sequence })).unwrap().in_transaction()
 }
 

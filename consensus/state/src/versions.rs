@@ -1,16 +1,21 @@
-//! Apply versions: how releases with different rules of apply run in one cluster.
+//! Apply versions: how different releases run in one cluster. An *apply version* numbers the rules by which
+//! the replicas of a raft group apply entries.
 //!
-//! The replicas of a group must apply an entry identically, or they diverge permanently. So a group
-//! uses only rules that the nodes of all members support, and an entry raises its version. This
-//! order makes upgrades safe:
+//! The replicas of a raft group must apply an entry identically, or they diverge permanently. During an
+//! upgrade they run different releases. So a raft group uses only rules that the nodes of all members
+//! support, and an entry raises its version. This order makes upgrades safe:
 //! 1. A node reports the versions that it supports when it registers.
 //! 2. A command of a new release is proposed only when every node supports it. The node checks that for each
-//!    command that it submits or forwards, so callers do not.
-//! 3. Then the meta group raises its version first. From then on, no older node can join.
-//! 4. The other groups follow. So every node that gets a replica supports the group's rules.
+//!    command that it submits or forwards, so callers need no check. The exceptions are appends that name the
+//!    owner of their producer, and evictions of producers. A leader proposes them only after its raft group
+//!    has the version.
+//! 3. The meta group (the raft group with the cluster's metadata) raises its version first. From then on, no
+//!    older node can join.
+//! 4. The other raft groups follow. So every node that gets a replica supports the rules of its raft group.
 //!
 //! A release that changes how an entry is applied raises [`APPLY_VERSION`]. The row of each command and of
-//! each setting names the version that introduced it: `since 2`. An older release cannot apply such a command.
+//! each setting names the version that introduced it: `since 2`. An older release cannot apply such a
+//! command.
 //!
 //! Not here: proposing the entry ([`crate::machine::Machines::reconcile`]).
 

@@ -1,12 +1,14 @@
-//! The archive of one cluster: what it contains, and how segments are read and removed.
+//! The archive of one cluster: reads, verifies and removes the segments that it has in an object store.
 //!
-//! **Removing a segment** deletes its manifest first, then its pieces, then its manifest again. Another
-//! process may be uploading the same segment. It either stored its manifest before the second deletion,
-//! or it looks for the pieces after that and finds them missing ([`Archive::upload`]). So no manifest stays
-//! without its pieces.
+//! An archived segment consists of several objects: its pieces of up to 8 MiB, and a manifest that lists the
+//! pieces. A store cannot delete them atomically, and another process may upload the same segment during a
+//! removal. Even then, no manifest may stay without its pieces.
 //!
-//! Not here: listings (`crate::inventory`), checkpoints (`crate::checkpoints`)
-//! and backups (`crate::backup`).
+//! So a removal deletes the manifest, then the pieces, and then the manifest again. If the uploader stored
+//! its manifest before the second deletion, that deletion removes it. Otherwise the uploader looks for the
+//! pieces afterwards, and finds them missing ([`Archive::upload`]).
+//!
+//! Not here: listings (`crate::inventory`), checkpoints (`crate::checkpoints`) and backups (`crate::backup`).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -30,7 +32,7 @@ const MARKER: &[u8] = b"This cluster has an archive here. See docs/formats/archi
 
 /// How thoroughly [`Archive::verify`] checks a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Check {
+pub enum CheckDepth {
     /// The manifest is valid, and the store lists each piece with its length.
     Lengths,
     /// Each piece is read, and has its digest.
@@ -51,7 +53,7 @@ impl Archive {
         Self { objects, names: Names { id } }
     }
 
-    /// Its name in the store.
+    /// The name of this archive in the store.
     #[must_use]
     pub const fn id(&self) -> ArchiveId {
         self.names.id
@@ -64,7 +66,8 @@ impl Archive {
     }
 
     /// Checks that this process can list, store and read objects. So a caller can tell an outage from a
-    /// failure of one object. Stores the marker of the cluster.
+    /// failure of one object. Stores the marker of the cluster, a small object which shows that the cluster
+    /// uses this store.
     ///
     /// # Errors
     /// [`ArchiveError::Object`]: the first operation that failed.
@@ -83,8 +86,8 @@ impl Archive {
 
     /// The archived segments of a log as one history without gaps, in order. Empty if there is none.
     ///
-    /// After an unsafe recovery of a group, the archive may contain two histories of a log. This returns
-    /// the one that [`Archive::newest_end`] chooses, behind its last gap.
+    /// After an unsafe recovery of a raft group, the archive may contain two histories of a log. This returns
+    /// the history that [`Archive::newest_end`] chooses, and only its segments after the last gap.
     ///
     /// # Errors
     /// [`ArchiveError::Object`].
@@ -144,8 +147,8 @@ impl Archive {
         self.manifest_in(self.names.manifest(segment), segment).await
     }
 
-    /// Keeps a copy readable that a compacted one is about to replace. An upload deletes no piece, so the manifest
-    /// is enough.
+    /// Keeps the archived copy of a segment readable for older backups, before a compacted copy replaces its
+    /// manifest. An upload deletes no piece, so storing the old manifest under another name is enough.
     ///
     /// # Errors
     /// [`ArchiveError::Object`], [`ArchiveError::Damaged`]: repeat the call before the upload.
@@ -154,8 +157,9 @@ impl Archive {
         self.store(&self.names.replaced(&manifest.segment, compacted_to), &manifest.encode()).await
     }
 
-    /// The manifest of a segment for a backup that ends at `end`: that of the newest copy in which no later record has
-    /// replaced one. If there is no such copy, the current manifest.
+    /// The manifest of a segment for a backup that ends at `end`: the manifest of the newest copy that was
+    /// not compacted beyond `end`. A later copy may lack records that the backup needs. If there is no such
+    /// copy, the current manifest.
     ///
     /// # Errors
     /// As [`Archive::manifest`].
@@ -235,11 +239,15 @@ impl Archive {
     ///
     /// # Errors
     /// If [`ArchiveError::is_loss`], the copy is missing or damaged. After any other error, that is unknown.
-    pub async fn verify(&self, segment: &ArchivedSegment, check: Check) -> Result<Manifest, ArchiveError> {
+    pub async fn verify(
+        &self,
+        segment: &ArchivedSegment,
+        check: CheckDepth,
+    ) -> Result<Manifest, ArchiveError> {
         let manifest = self.manifest(segment).await?;
         match check {
-            Check::Lengths => self.check_lengths(&manifest).await?,
-            Check::Contents => {
+            CheckDepth::Lengths => self.check_lengths(&manifest).await?,
+            CheckDepth::Contents => {
                 for (number, _) in (0..).zip(&manifest.pieces) {
                     self.piece(&manifest, number).await?;
                 }
@@ -324,8 +332,8 @@ pub(crate) fn same<T: PartialEq + ToString>(
 //
 // So an upload also repairs a damaged copy. `Archive::verify` shows whether one is needed.
 //
-// An upload that ends anywhere leaves pieces without a manifest, and the next one continues with them.
-// Only a crash between steps 2 and 3 during a removal leaves a manifest without pieces. The owner of the
+// An upload that ends anywhere leaves pieces without a manifest, and the next one continues with them. Only a
+// crash between steps 2 and 3 during a removal leaves a manifest without pieces. The node that archives the
 // log finds that segment in its next listing, and removes it again.
 //
 // Not here: which segments to upload, and at which speed (`tidelog-node`).

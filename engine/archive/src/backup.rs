@@ -1,10 +1,14 @@
-//! Backups: named points to which a cluster can return.
+//! Backups: named points in the archive, from which an operator can restore a cluster.
 //!
-//! A backup is a folder with one checkpoint of each raft group, and a manifest. It shares the segments with the
-//! rest of the archive. The manifest comes last, so it proves that the backup was complete. It repeats where each
+//! A restore must not use an incomplete backup, and one damaged object should not make a backup useless.
+//!
+//! A backup is a folder with one checkpoint of each raft group (the state of that group at one entry), and a
+//! manifest that lists the checkpoints and the logs. It shares the segments with the rest of the archive. The
+//! manifest is written last, so it proves that the backup was complete. The manifest also repeats where each
 //! log ends. So a damaged checkpoint costs no record, and the checkpoints can replace a damaged manifest.
 //!
-//! Not here: taking a backup and keeping its segments (`tidelog-node`); the content of checkpoints (`tidelog-state`).
+//! Not here: taking a backup and keeping its segments (`tidelog-node`); the content of checkpoints
+//! (`tidelog-state`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +22,8 @@ use crate::manifest::{FORMAT, ManifestFault, parse, text};
 use crate::names::{BackupName, StoredCheckpoint};
 use crate::objects::ObjectError;
 
-/// Longest manifest of a backup. That of a cluster with the most partitions has half of this length.
+/// Longest manifest of a backup. The manifest of a cluster with the maximum number of partitions has half of
+/// this length.
 const BACKUP_BYTES_MAX: u64 = 64 << 20;
 
 /// The format of a manifest with `keep_ms`. All others have format 1, which release 0.1 reads, too.
@@ -72,7 +77,7 @@ pub struct BackupLog {
 
 /// The fields as they are stored, in this order.
 #[derive(Serialize, Deserialize)]
-struct Stored<B> {
+struct BackupJson<B> {
     format: u16,
     backup: B,
     /// Of `backup`.
@@ -88,11 +93,11 @@ impl Backup {
 
     fn encode(&self) -> Vec<u8> {
         let format = if self.keep_ms.is_some() { EXPIRING_FORMAT } else { FORMAT };
-        text(&Stored { format, backup: self, sha256: Digest::of(&text(self)) })
+        text(&BackupJson { format, backup: self, sha256: Digest::of(&text(self)) })
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, ManifestFault> {
-        let Stored::<Self> { backup, .. } = parse(bytes, EXPIRING_FORMAT)?;
+        let BackupJson::<Self> { backup, .. } = parse(bytes, EXPIRING_FORMAT)?;
         if backup.encode() == bytes { Ok(backup) } else { Err(ManifestFault::Changed) }
     }
 }

@@ -1,7 +1,12 @@
-//! Checkpoints of raft groups in the archive. The archive does not interpret their bytes.
+//! Stores the checkpoints of raft groups in the archive.
 //!
-//! The name of a checkpoint contains its digest, so a damaged one is recognized without a manifest. A
-//! restore then uses the one before it. A backup has checkpoints of its own, which newer ones do not replace.
+//! Segments have only records. A restore also needs the state of each raft group, such as its channels,
+//! producers and committed offsets. That state is in the group's checkpoint. The archive does not interpret
+//! the bytes of a checkpoint.
+//!
+//! The name of a checkpoint contains its digest, so a reader recognizes damage without a manifest. A restore
+//! then uses the previous checkpoint. A backup has checkpoints of its own, which newer checkpoints do not
+//! replace.
 //!
 //! Not here: what a checkpoint contains (`tidelog-state`), and when one is written (`tidelog-node`).
 
@@ -16,7 +21,7 @@ use crate::error::ArchiveError;
 use crate::names::{BackupName, StoredCheckpoint};
 use crate::objects::ObjectError;
 
-/// Checkpoints that the archive keeps per group.
+/// Checkpoints that the archive keeps per raft group.
 pub const CHECKPOINTS_KEPT: usize = 3;
 
 /// The result of a search for a checkpoint that is whole.
@@ -24,7 +29,7 @@ pub const CHECKPOINTS_KEPT: usize = 3;
 pub struct FoundCheckpoint {
     /// Its last entry and its bytes. `None` if none is whole.
     pub whole: Option<(EntryId, Bytes)>,
-    /// Why the newest one is unusable, if it has a newer state than `whole`.
+    /// Why the newest checkpoint is unusable. `None` unless that checkpoint had a newer state than `whole`.
     pub loss: Option<ArchiveError>,
 }
 
@@ -83,7 +88,7 @@ impl Archive {
         self.newest_whole(&candidates.cloned().collect::<Vec<_>>()).await
     }
 
-    /// The last of `candidates` that has its digest. They belong to one group, and are sorted.
+    /// The last of `candidates` that has its digest. They belong to one raft group, and are sorted.
     ///
     /// # Errors
     /// [`ArchiveError::Object`]: the store did not say whether a checkpoint is whole.
@@ -116,7 +121,7 @@ impl Archive {
         Ok(bytes)
     }
 
-    /// The checkpoints of all groups, also those of backups, sorted.
+    /// The checkpoints of all raft groups, also those of backups, sorted.
     ///
     /// # Errors
     /// [`ArchiveError::Object`].

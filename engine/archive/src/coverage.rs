@@ -1,12 +1,17 @@
-//! Coverage reports: up to which time the archive has each raft group.
+//! Coverage reports say up to which time the archive has the data of each raft group.
 //!
-//! An old checkpoint may be that of an idle group, or of one that nobody archives. So each node regularly stores what it
-//! knows about the groups. Every time in a report only rises. So a reader takes the latest of all reports, and an old report
-//! says less, but nothing wrong.
+//! A restore needs to know how recent the archive is, and the age of a checkpoint does not show that. An old
+//! checkpoint may belong to an idle raft group, or to a raft group that nobody archives. So each node
+//! regularly stores a report with what it knows about the raft groups.
 //!
-//! A report is the only object that its writer replaces regularly. It has just one writer, and no record depends on it.
+//! Every time in a report only rises. So a reader takes the latest time of all reports. An old report says
+//! less, but nothing wrong.
 //!
-//! Not here: how a node finds these times (`tidelog-node`), and what a restore does with them (`tidelog-operations`).
+//! Each new report overwrites the previous report of its node, unlike most objects of the archive. That is
+//! safe, because only one node writes the object, and no record depends on it.
+//!
+//! Not here: how a node finds these times (`tidelog-node`), and what a restore does with them
+//! (`tidelog-operations`).
 
 use std::collections::BTreeMap;
 
@@ -18,27 +23,28 @@ use crate::digest::Digest;
 use crate::error::ArchiveError;
 use crate::manifest::{FORMAT, parse, text};
 
-/// Longest report. A group needs about 200 bytes.
+/// Longest report. A raft group needs about 200 bytes.
 const COVERAGE_BYTES_MAX: u64 = 16 << 20;
 
-/// What one report, or all of them, say about each group.
+/// What one report, or all of them, say about each raft group.
 pub type Coverage = BTreeMap<GroupId, GroupCoverage>;
 
-/// What is known about the archiving of one group. All times are those of the cluster.
+/// What is known about the archiving of one raft group. All times are on the clock that the nodes of the
+/// cluster agree on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupCoverage {
-    /// The latest time up to which the archive has the state of the group.
+    /// The latest time up to which the archive has the state of the raft group.
     pub current: Option<CurrentCheckpoint>,
-    /// When the store last had the newest checkpoint of the group's leader.
+    /// When the store last had the newest checkpoint of the raft group's leader.
     pub archived: Option<TimestampMs>,
-    /// A leader that archives the group has reported `archived` at this time or later.
+    /// If the leader of the raft group still archives it, `archived` is at least this time.
     pub expected: Option<TimestampMs>,
 }
 
-/// An archived checkpoint with everything that its group had acknowledged before `time`.
+/// An archived checkpoint with everything that its raft group had acknowledged before `time`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CurrentCheckpoint {
-    /// It may be long after the checkpoint was written, if the group was idle.
+    /// It may be long after the checkpoint was written, if the raft group was idle.
     pub time: TimestampMs,
     /// Term of its last entry.
     pub term: Term,
@@ -48,7 +54,7 @@ pub struct CurrentCheckpoint {
 
 /// The fields as they are stored, in this order.
 #[derive(Serialize, Deserialize)]
-struct Stored<C> {
+struct CoverageJson<C> {
     format: u16,
     groups: C,
     /// Of `groups`.
@@ -56,7 +62,7 @@ struct Stored<C> {
 }
 
 impl GroupCoverage {
-    /// Whether a node that could reach the store has waited in vain for a leader to archive the group.
+    /// Whether a node that could reach the store has waited in vain for a leader to archive the raft group.
     #[must_use]
     pub fn is_overdue(&self) -> bool {
         self.archived < self.expected
@@ -71,11 +77,11 @@ impl GroupCoverage {
 }
 
 fn encode(groups: &Coverage) -> Vec<u8> {
-    text(&Stored { format: FORMAT, groups, sha256: Digest::of(&text(groups)) })
+    text(&CoverageJson { format: FORMAT, groups, sha256: Digest::of(&text(groups)) })
 }
 
 fn decode(bytes: &[u8]) -> Option<Coverage> {
-    let Stored { groups, .. } = parse(bytes, FORMAT).ok()?;
+    let CoverageJson { groups, .. } = parse(bytes, FORMAT).ok()?;
     (encode(&groups) == bytes).then_some(groups)
 }
 

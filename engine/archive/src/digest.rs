@@ -1,4 +1,7 @@
-//! SHA-256 of an object. Manifests contain it as 64 hexadecimal digits, and names contain the first half.
+//! The SHA-256 digest of an object, by which a reader detects that the store has damaged the object.
+//!
+//! A manifest contains a digest as 64 hexadecimal digits. The name of an object contains only the first half,
+//! because some stores refuse longer names.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,9 +1,12 @@
 //! Copies an archived segment back to a local file, and proves that the file is valid.
 //!
-//! Each piece is verified with its digest before it is written. At the end, the engine verifies the file
-//! as it was written: header, every frame, the chain at both ends, index and footer.
+//! A store can damage or lose objects, and a restore must not put wrong bytes into a log. So each piece (an
+//! object with up to 8 MiB of the segment file) is verified with its digest before it is written. At the end,
+//! the engine verifies the written file: the header, every frame, the chain (the running hash of the log's
+//! history) at both ends, the index and the footer.
 //!
-//! A restore must get what it can, so [`salvage`] leaves out the pieces that are lost.
+//! If pieces are lost, a restore still needs the remaining records. [`salvage`] copies a segment with filler
+//! bytes in place of its lost pieces. The engine does not verify such a file.
 //!
 //! Not here: the directory of the log (`tidelog_engine::replica::Engine::adopt_segment`).
 

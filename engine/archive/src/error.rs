@@ -37,19 +37,19 @@ pub enum ArchiveError {
     Manifest { object: String, fault: ManifestFault },
     /// The local file of a segment cannot be read.
     #[error(
-        "E1612 log {log}: cannot read segment {base} to archive it: {source}; the stored pieces are kept, and a later upload \
+        "E1612 {log:#}: cannot read segment {base} to archive it: {source}; the stored pieces are kept, and a later upload \
          continues: check the disk, or archive it from another replica"
     )]
     Unreadable { log: LogId, base: Offset, source: Arc<io::Error> },
     /// The local file of a segment is damaged, or not sealed.
     #[error(
-        "E1613 log {log}: segment {base} is damaged on this node, so it was not archived: {fault}; archive it from another \
+        "E1613 {log:#}: segment {base} is damaged on this node, so it was not archived: {fault}; archive it from another \
          replica"
     )]
     Unfit { log: LogId, base: Offset, fault: CopyFault },
     /// Another process removed the segment from the archive during the upload.
     #[error(
-        "E1614 log {log}: segment {base} was removed from the archive while it was copied there; it is not archived: upload \
+        "E1614 {log:#}: segment {base} was removed from the archive while it was copied there; it is not archived: upload \
          it again if the log still has it"
     )]
     Removed { log: LogId, base: Offset },
@@ -64,13 +64,13 @@ pub enum ArchiveError {
     Invalid { object: String, source: Arc<LogError> },
     /// The archive does not have the offset.
     #[error(
-        "E1617 log {log}: offset {asked} is not in the archive, which has the offsets {start}..{end}: read from an offset in \
+        "E1617 {log:#}: offset {asked} is not in the archive, which has the offsets {start}..{end}: read from an offset in \
          that range"
     )]
     NotArchived { log: LogId, asked: Offset, start: Offset, end: Offset },
     /// The archive has records before and behind these offsets, or a node has those behind them.
     #[error(
-        "E1621 log {log}: the archive has lost the records {start}..{end}, and the nodes no longer have them: copy their \
+        "E1621 {log:#}: the archive has lost the records {start}..{end}, and the nodes no longer have them: copy their \
          objects back, or continue at offset {end}"
     )]
     Lost { log: LogId, start: Offset, end: Offset },

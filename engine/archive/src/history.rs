@@ -1,30 +1,40 @@
-//! Finds the histories of a log among its archived segments.
+//! Decides which archived segments belong together, and so form one history of a log.
 //!
-//! A segment continues another one if it begins at the same offset and with the same chain. After an
-//! unsafe recovery, the archive may have two segments that continue the same one:
+//! The archive may have different records for the same offsets: an unsafe recovery (an operator's restart of
+//! a raft group that has lost committed entries) discards the end of a log, and the log then gets other
+//! records. A reader must not mix the two versions.
+//!
+//! A segment continues another segment if it begins at the offset and with the chain at which the other
+//! segment ends. (The chain is a running hash of all records of the log.) After an unsafe recovery, two
+//! segments may continue the same segment:
 //!
 //! ```text
 //! 0..100 --- 100..200 --- 200..300      recovery discarded the records from 150 on
 //!        '-- 100..220                   then the log got other records
 //! ```
-//! Each end that nothing continues belongs to one history. It is followed back as far as there are
-//! segments, so a history has no gaps.
+//! Each segment that nothing continues is the end of one history. The history reaches back as far as its
+//! segments continue each other, so it has no gaps.
 //!
 //! A running node knows where its own records begin, and with which chain. So for a node, the right history
-//! is the one that leads there ([`history_up_to`]). Without a node, see [`crate::Archive::segments`].
+//! is the history that leads to this point ([`history_up_to`]). Without a node, see
+//! [`crate::Archive::segments`].
 //!
-//! Chains prove nothing across a lost segment. [`Archive::history`] continues before such a gap, and lets its caller
-//! judge the segments there by their leader epochs.
+//! Chains prove nothing across a lost segment. [`Archive::history`] continues before such a gap, and lets its
+//! caller judge the segments there by their leader epochs. A leader epoch is a number in each batch that
+//! rises with each new leader and each unsafe recovery.
 //!
-//! They also prove nothing where two segments overlap. A replica that cannot read its newest segment begins another one, so
-//! replicas may divide the same records differently. Then the next leader continues inside the last segment of the one before:
+//! Chains also prove nothing where two segments overlap. A replica that cannot read its newest segment begins
+//! a new segment, so replicas may divide the same records differently. Then the next leader continues inside
+//! the last segment of the previous leader:
 //!
 //! ```text
 //! 0..100                                the nodes removed these records
 //!     40..140 --- 140..240              the next leader had 0..40 and 40..140
 //! ```
-//! Such a segment counts only if the leader epochs prove it, and if the log needs it: it may be less compacted than the later ones.
-//! In a history, both the first offsets and the ends rise.
+//! An overlapping segment counts only if the leader epochs prove that it belongs to the history. And it is
+//! used only if the caller needs older records than the later segments have, because it may be less compacted
+//! than those segments. From one segment of a history to the next, both the first offset and the end offset
+//! rise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -42,7 +52,8 @@ use crate::names::ArchivedSegment;
 pub enum Inclusion {
     /// The leader epochs prove that the history has this segment.
     Proven,
-    /// Nothing contradicts it. That is enough before a gap. But a segment that overlaps would replace records of later ones.
+    /// Nothing contradicts that the history has this segment. That is enough before a gap. It is not enough
+    /// for an overlapping segment, which would replace records of later segments.
     Take,
     /// The history lacks this segment, but may have older ones.
     Skip,
@@ -162,12 +173,12 @@ pub fn complete_from(history: &[ArchivedSegment], until: Offset) -> Offset {
 
 /// The segment that ends at some offset and chain, and the start of the longest history up to there.
 #[derive(Clone, Copy)]
-struct Reaching {
+struct HistoryEnd {
     start: Offset,
     segment: ArchivedSegment,
 }
 
-type Reached = BTreeMap<(Offset, Chain), Reaching>;
+type HistoryEnds = BTreeMap<(Offset, Chain), HistoryEnd>;
 
 /// The histories of one log. Each has at least one segment.
 pub(crate) fn histories(segments: Vec<ArchivedSegment>) -> Vec<Vec<ArchivedSegment>> {
@@ -207,31 +218,31 @@ fn history_with_gaps(
 }
 
 /// The end of a segment that begins before `offsets`, and ends inside them.
-fn overlapping(reaching: &Reached, offsets: Range<Offset>) -> Option<(Offset, Chain)> {
+fn overlapping(reaching: &HistoryEnds, offsets: Range<Offset>) -> Option<(Offset, Chain)> {
     let ending_later = reaching.range((offsets.start.plus(1), Chain::ZERO)..);
     let mut ending_inside = ending_later.take_while(|((end, _), _)| *end < offsets.end);
     ending_inside.find(|(_, found)| found.segment.base < offsets.start).map(|(end, _)| *end)
 }
 
-fn reached(mut segments: Vec<ArchivedSegment>) -> Reached {
+fn reached(mut segments: Vec<ArchivedSegment>) -> HistoryEnds {
     segments.sort_by_key(|segment| (segment.end, segment.base));
-    let mut reaching = Reached::new();
+    let mut reaching = HistoryEnds::new();
     for segment in &segments {
         let before = reaching.get(&(segment.base, segment.chain_start));
         let start = before.map_or(segment.base, |before| before.start);
         let end = (segment.end, segment.chain_end);
         // The same records may have been divided into segments in two ways.
         if reaching.get(&end).is_none_or(|known| start < known.start) {
-            reaching.insert(end, Reaching { start, segment: *segment });
+            reaching.insert(end, HistoryEnd { start, segment: *segment });
         }
     }
     reaching
 }
 
-fn back_from(reaching: &Reached, mut end: (Offset, Chain)) -> Vec<ArchivedSegment> {
+fn back_from(reaching: &HistoryEnds, mut end: (Offset, Chain)) -> Vec<ArchivedSegment> {
     let mut history = Vec::new();
     // The offset falls with each step, so this ends.
-    while let Some(Reaching { segment, .. }) = reaching.get(&end) {
+    while let Some(HistoryEnd { segment, .. }) = reaching.get(&end) {
         history.push(*segment);
         end = (segment.base, segment.chain_start);
     }

@@ -1,8 +1,13 @@
-//! What the archive has of its logs, by the names of the objects alone.
+//! Lists which offsets of each log the archive has, from the names of the objects alone.
 //!
-//! **Removed is not lost.** Before a node removes segments, it records the new start of the log here. So a
-//! restore of the newest state can tell records that retention or a trim removed from records that the store lost.
-//! If that object is lost, too, the records count as lost: the mistake is on the safe side.
+//! If records are missing, a restore must know whether retention or a trim (a request to remove the records
+//! below an offset) removed them on purpose, or whether the store lost them. So before a node removes
+//! segments, it records the new start of the log in an object. Missing records below this start count as
+//! removed, and all other missing records as lost. For a backup, every missing record counts as lost, because
+//! a backup keeps its segments.
+//!
+//! If the store loses the object with the start too, the removed records count as lost. That mistake is on
+//! the safe side.
 //!
 //! Not here: whether the objects are whole ([`Archive::verify`]).
 
@@ -30,7 +35,7 @@ pub struct StoredLog {
 
 /// Offsets without archived records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Absent {
+pub struct MissingOffsets {
     /// Retention or a trim removed these.
     pub removed: Vec<Range<Offset>>,
     /// These should be there.
@@ -55,8 +60,12 @@ impl StoredLog {
 
     /// Explains the offsets of `wanted` that are in none of the ranges `present`, which are in order.
     #[must_use]
-    pub fn absent(&self, wanted: Range<Offset>, present: impl IntoIterator<Item = Range<Offset>>) -> Absent {
-        let mut absent = Absent::default();
+    pub fn absent(
+        &self,
+        wanted: Range<Offset>,
+        present: impl IntoIterator<Item = Range<Offset>>,
+    ) -> MissingOffsets {
+        let mut absent = MissingOffsets::default();
         let mut at = wanted.start;
         for range in present.into_iter().chain(std::iter::once(wanted.end..wanted.end)) {
             let end = range.start.min(wanted.end);
@@ -148,6 +157,6 @@ mod tests {
         let absent = stored.absent(range(5, 60), [range(0, 2), range(20, 30), range(40, 50), range(70, 80)]);
         assert_eq!(absent.removed, [range(5, 15)]);
         assert_eq!(absent.lost, [range(15, 20), range(30, 40), range(50, 60)]);
-        assert_eq!(stored.absent(range(5, 60), [range(0, 99)]), Absent::default());
+        assert_eq!(stored.absent(range(5, 60), [range(0, 99)]), MissingOffsets::default());
     }
 }

@@ -1,15 +1,18 @@
-//! Tells an object that cannot be read from a store that does not work.
+//! Distinguishes one unreadable object from an outage of the whole store.
 //!
-//! A disk may fail for one file, and a bucket may refuse one object that a lifecycle rule has moved away. The error
-//! looks like an outage. So the read is repeated, and the marker of the archive is read after each attempt. If only
-//! this object fails each time, it counts as lost.
+//! A disk may fail for one file, and a bucket may refuse one object that a lifecycle rule has moved away. The
+//! error looks like an outage, but waiting does not help.
+//!
+//! So this module repeats the read. After each attempt it also reads the marker of the archive, which is a
+//! small object of its own. If only the requested object fails each time, that object counts as lost. The
+//! caller can then continue without it, instead of waiting for the store forever.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::archive::Archive;
-use crate::objects::{Answer, ObjectError, ObjectInfo, Objects};
+use crate::objects::{ObjectError, ObjectFuture, ObjectInfo, Objects};
 
 /// Attempts to read an object, each with all retries of the store's client.
 const ATTEMPTS: u32 = 3;
@@ -17,7 +20,7 @@ const ATTEMPTS: u32 = 3;
 const MARKER_BYTES_MAX: u64 = 4096;
 
 #[derive(Debug)]
-struct Isolating {
+struct IsolatingStore {
     objects: Arc<dyn Objects>,
     marker: String,
 }
@@ -27,7 +30,7 @@ impl Archive {
     /// loss. Use it where one such object must not stop all other work.
     #[must_use]
     pub fn isolating(&self) -> Self {
-        let objects = Isolating { objects: Arc::clone(&self.objects), marker: self.names.marker() };
+        let objects = IsolatingStore { objects: Arc::clone(&self.objects), marker: self.names.marker() };
         Self { objects: Arc::new(objects), names: self.names }
     }
 }
@@ -37,12 +40,12 @@ const fn is_answer(read: &Result<Bytes, ObjectError>) -> bool {
     matches!(read, Ok(_) | Err(ObjectError::Missing { .. } | ObjectError::TooLong { .. }))
 }
 
-impl Objects for Isolating {
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
+impl Objects for IsolatingStore {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         self.objects.put(name, content)
     }
 
-    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> ObjectFuture<'a, Bytes> {
         Box::pin(async move {
             let mut said = String::new();
             for _ in 0..ATTEMPTS {
@@ -56,11 +59,11 @@ impl Objects for Isolating {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
         self.objects.list(prefix)
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         self.objects.delete(name)
     }
 }
@@ -73,14 +76,14 @@ mod tests {
 
     /// Has no objects, and denies the names that begin with this text.
     #[derive(Debug)]
-    struct Denying(&'static str);
+    struct DenyingStore(&'static str);
 
-    impl Objects for Denying {
-        fn put<'a>(&'a self, _: &'a str, _: Bytes) -> Answer<'a, ()> {
+    impl Objects for DenyingStore {
+        fn put<'a>(&'a self, _: &'a str, _: Bytes) -> ObjectFuture<'a, ()> {
             unreachable!()
         }
 
-        fn get<'a>(&'a self, name: &'a str, _: u64) -> Answer<'a, Bytes> {
+        fn get<'a>(&'a self, name: &'a str, _: u64) -> ObjectFuture<'a, Bytes> {
             let object = name.to_owned();
             let said = String::new();
             let is_denied = name.starts_with(self.0);
@@ -92,11 +95,11 @@ mod tests {
             Box::pin(std::future::ready(Err(error)))
         }
 
-        fn list<'a>(&'a self, _: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
+        fn list<'a>(&'a self, _: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
             unreachable!()
         }
 
-        fn delete<'a>(&'a self, _: &'a str) -> Answer<'a, ()> {
+        fn delete<'a>(&'a self, _: &'a str) -> ObjectFuture<'a, ()> {
             unreachable!()
         }
     }
@@ -105,7 +108,8 @@ mod tests {
     #[test]
     fn only_an_object_that_fails_alone_is_lost() {
         let read = |denied| {
-            let store = Isolating { objects: Arc::new(Denying(denied)), marker: "marker".to_owned() };
+            let store =
+                IsolatingStore { objects: Arc::new(DenyingStore(denied)), marker: "marker".to_owned() };
             crate::ArchiveError::from(store.get("piece", 1).now_or_never().unwrap().unwrap_err())
         };
         assert!(read("piece").is_loss());

@@ -1,9 +1,14 @@
-//! The key files of encrypted channels in the archive. Nothing here needs a master key.
+//! Stores the key files of encrypted channels in the archive.
 //!
-//! The name of a file has the ids of its key and of the master key that wraps it. So a rotation only adds files. Nothing
-//! removes one: any backup may need it, and it reveals nothing once its master key is destroyed.
+//! A restore cannot read encrypted segments without the keys of their channel. So the archive has these keys,
+//! each wrapped (encrypted) by a master key. Nothing here needs a master key.
 //!
-//! Not here: the bytes of a file (`tidelog_engine::encryption::key_file`), and when one is stored (`tidelog-node`).
+//! The name of a key file has the id of the channel key and the id of the master key. So a rotation only adds
+//! files. No key file is ever removed, because any backup may need it. A key file reveals nothing once its
+//! master key is destroyed.
+//!
+//! Not here: the bytes of a file (`tidelog_engine::encryption::key_file`), and when a file is stored
+//! (`tidelog-node`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

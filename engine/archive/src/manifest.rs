@@ -1,8 +1,10 @@
-//! The manifest of an archived segment: JSON that lists the pieces of its file.
+//! The manifest of an archived segment: JSON that lists the pieces of the segment file.
 //!
-//! The last field is the SHA-256 of the manifest itself, encoded with that field empty. A reader encodes
-//! the decoded values again and compares all bytes. So it detects every change, also of fields that no
-//! piece confirms, such as the times.
+//! A reader verifies the pieces with the manifest, so it must also detect damage to the manifest itself. No
+//! piece confirms fields such as the times.
+//!
+//! So the last field is the SHA-256 of the manifest, encoded with that field empty. A reader encodes the
+//! decoded values again and compares all bytes. That detects every change.
 //!
 //! `docs/formats/archive.md` describes each field.
 //!
@@ -24,7 +26,7 @@ use crate::names::{ArchivedSegment, PIECE_BYTES};
 /// The format that this version writes, and the only one that it reads.
 pub(crate) const FORMAT: u16 = 1;
 
-/// Longest manifest. That of the largest segment has a third of this length.
+/// Longest manifest. The manifest of the largest segment has a third of this length.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 256 << 10;
 
 /// When the records of a segment were appended. Append times never fall within a log.
@@ -77,7 +79,7 @@ pub enum ManifestFault {
 
 /// The fields as they are stored, in this order.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct ManifestJson {
     format: u16,
     log: LogId,
     base: Offset,
@@ -99,7 +101,7 @@ struct Stored {
 
 /// The only field that all formats have in the same place.
 #[derive(Deserialize)]
-struct Head {
+struct ManifestHead {
     format: u16,
 }
 
@@ -144,7 +146,7 @@ impl Manifest {
 
     pub(crate) fn encode(&self) -> Bytes {
         let segment = &self.segment;
-        let mut stored = Stored {
+        let mut stored = ManifestJson {
             format: FORMAT,
             log: segment.log,
             base: segment.base,
@@ -167,7 +169,7 @@ impl Manifest {
 
     /// Decodes the manifest of `segment`.
     pub(crate) fn decode(bytes: &[u8], segment: &ArchivedSegment) -> Result<Self, ManifestFault> {
-        let stored: Stored = parse(bytes, FORMAT)?;
+        let stored: ManifestJson = parse(bytes, FORMAT)?;
         let chain =
             |digits: &str| u64::from_str_radix(digits, 16).map(Chain).map_err(|_| ManifestFault::Changed);
         let manifest = Self {
@@ -206,7 +208,7 @@ impl Manifest {
 /// Reads JSON of a format up to `newest`.
 pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8], newest: u16) -> Result<T, ManifestFault> {
     let malformed = |error: serde_json::Error| ManifestFault::Malformed { said: error.to_string() };
-    let Head { format } = serde_json::from_slice(bytes).map_err(malformed)?;
+    let ManifestHead { format } = serde_json::from_slice(bytes).map_err(malformed)?;
     if !(FORMAT..=newest).contains(&format) {
         return Err(ManifestFault::UnknownFormat { found: format });
     }

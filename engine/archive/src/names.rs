@@ -1,29 +1,35 @@
-//! The names of the objects in an archive.
+//! Builds and parses the names of the objects in an archive.
+//!
+//! A node or a restore must find out what the archive has from a listing, without downloading each object. So
+//! the name of an object says what it contains:
 //!
 //! | name | object |
 //! |---|---|
 //! | `clusters/<id>` | shows that a cluster can use this store |
 //! | `<id>/logs/<generation>/<partition>/<segment>.json` | manifest of a segment |
-//! | `<id>/logs/<generation>/<partition>/<offset>-<digest>.start` | the records below were removed on purpose |
+//! | `<id>/logs/<generation>/<partition>/<offset>-<digest>.start` | shows that the records below `<offset>` were removed on purpose |
 //! | `<id>/pieces/<generation>/<partition>/<base>-<chain_end>/<number>-<digest>` | piece of a segment |
-//! | `<id>/pieces/<generation>/<partition>/<base>-<chain_end>/<offset>.json` | manifest of a replaced copy |
+//! | `<id>/pieces/<generation>/<partition>/<base>-<chain_end>/<offset>.json` | manifest of an older copy that a compacted copy has replaced |
 //! | `<id>/groups/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a raft group |
 //! | `<id>/backups/<name>/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a backup |
 //! | `<id>/backups/<name>/manifest.json` | manifest of a backup |
 //! | `<id>/keys/<generation>/<key>-<master key>.key` | a wrapped key of a channel |
 //! | `<id>/coverage/<node>.json` | coverage report of a node |
 //!
-//! `<id>` is an [`ArchiveId`]. `<segment>` is `<base>-<end>-<chain_start>-<chain_end>`. Offsets have a fixed
-//! width, so a sorted listing is in the order of the log. `<digest>` is the first half of the SHA-256.
+//! `<id>` is an [`ArchiveId`]. `<generation>` is the number of a channel. A piece has up to 8 MiB of a
+//! segment file, and a manifest lists the pieces. A chain is the running hash of the log's history up to an
+//! offset. `<segment>` is `<base>-<end>-<chain_start>-<chain_end>`. Offsets have a fixed width, so a sorted
+//! listing is in the order of the log. `<digest>` is the first half of the SHA-256.
 //!
-//! **Pieces belong to one segment, not to one base offset.** After an unsafe recovery, two histories
-//! may have segments with the same base. Removing one of them must not touch the other. Their chains
-//! differ, so the folder of the pieces contains the chain.
+//! **Pieces belong to one segment, not to one base offset.** An unsafe recovery discards the end of a log,
+//! and the log then gets other records. So two different segments may have the same base offset. Removing one
+//! of these segments must not touch the other segment. Their chains differ, so the folder of the pieces
+//! contains the chain.
 //!
-//! Names have less than 160 characters for usual numbers. Some S3 servers store an object in a file with
-//! a longer form of its name.
+//! Names have less than 160 characters for usual numbers. They must be short, because some S3 servers store
+//! an object in a file with a longer form of its name.
 //!
-//! A name is accepted only if the same values produce exactly this name again.
+//! The parser accepts a name only if the parsed values produce exactly this name again.
 
 use std::fmt;
 use std::str::FromStr;
@@ -101,7 +107,7 @@ impl FromStr for BackupName {
     }
 }
 
-/// A checkpoint in the archive. Those of one group are ordered from the oldest to the newest.
+/// A checkpoint in the archive. Those of one raft group are ordered from the oldest to the newest.
 ///
 /// An entry of a higher term is newer. So after an unsafe recovery, which lowers the raft index of a group,
 /// its new checkpoints come last.
@@ -113,7 +119,7 @@ pub struct StoredCheckpoint {
     pub term: Term,
     /// Index of that entry.
     pub index: RaftIndex,
-    /// The backup that keeps it. `None`: newer checkpoints of the group replace it.
+    /// The backup that keeps it. `None`: newer checkpoints of the raft group replace it.
     pub backup: Option<BackupName>,
     /// First half of its SHA-256.
     pub(crate) digest: String,
@@ -176,8 +182,9 @@ impl Names {
         format!("{}{}.json", self.log(segment.log), segment.key())
     }
 
-    /// Nobody reads this object, and it justifies the removal of records. So its name has the digest of what precedes
-    /// it, and a copy in another folder is no start.
+    /// The name of the object that records a log start. Only the name is ever read, and it makes missing
+    /// records count as removed on purpose. So the name ends with a digest of its own beginning, and an
+    /// object that was renamed or copied to another folder does not count.
     pub(crate) fn start(self, log: LogId, start: Offset) -> String {
         let name = format!("{}{:020}", self.log(log), start.get());
         format!("{name}-{}.start", Digest::of(name.as_bytes()).half())
@@ -204,7 +211,8 @@ impl Names {
         format!("{}{number:04}-{}", self.pieces(segment), digest.half())
     }
 
-    /// It is among the pieces, so it is removed with them.
+    /// The name under which the manifest of a replaced copy is kept. It is in the folder of the pieces, so it
+    /// is removed with them.
     pub(crate) fn replaced(self, segment: &ArchivedSegment, compacted_to: Offset) -> String {
         format!("{}{:020}.json", self.pieces(segment), compacted_to.get())
     }
@@ -214,7 +222,7 @@ impl Names {
         format!("{}/groups/", self.id)
     }
 
-    /// The folder of those of one group.
+    /// The folder of the checkpoints of one raft group, without the checkpoints of backups.
     pub(crate) fn group(self, group: GroupId) -> String {
         format!("{}{group}/", self.groups())
     }
@@ -258,7 +266,7 @@ impl Names {
         format!("{}/keys/", self.id)
     }
 
-    /// The folder of those of one channel.
+    /// The folder of the key files of one channel.
     pub(crate) fn keys(self, generation: Generation) -> String {
         format!("{}{generation}/", self.all_keys())
     }

@@ -1,8 +1,10 @@
-//! Every operation on an object store that the archive performs, behind a small trait, so that a
-//! simulator can make each of them fail.
+//! The trait for all operations of the archive on an object store.
 //!
-//! Names consist of ASCII letters, digits and `-`, `.`, `/`. A name never continues another one after
-//! a `/`, so a directory can store the objects as files.
+//! The simulator must be able to make each request to a store fail. So the archive reaches a store only
+//! through this small trait.
+//!
+//! Object names consist of ASCII letters, digits and `-`, `.`, `/`. No name is the folder of another name:
+//! `a` and `a/b` never both exist. So a directory can store the objects as files.
 //!
 //! Not here: what the names mean (`crate::names`), and real stores (`crate::remote`).
 
@@ -19,7 +21,7 @@ use tidelog_wire::lengths::narrow;
 use crate::names::PIECE_BYTES;
 
 /// The pending result of an operation.
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + Send + 'a>>;
+pub type ObjectFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + Send + 'a>>;
 
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,17 +37,17 @@ pub struct ObjectInfo {
 /// Each operation sees the result of all earlier ones, also of other processes. What it returns is durable.
 /// After an error, the operation may or may not have been done.
 pub trait Objects: fmt::Debug + Send + Sync + 'static {
-    /// Stores an object durably. Repeating it is harmless, because a name determines its content.
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()>;
+    /// Stores an object durably. Replaces an object of the same name. Repeating the call is harmless.
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()>;
 
     /// Reads a whole object. Refuses one that is longer than `bytes_max` before it allocates memory.
-    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes>;
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> ObjectFuture<'a, Bytes>;
 
     /// Reads a range of a piece. The range is not empty. If the object ends too early, returns fewer bytes or
     /// [`ObjectError::Rejected`]. The result does not prove that the object is durable.
     ///
     /// The default reads the whole object, so it suits only a store in memory.
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> ObjectFuture<'a, Bytes> {
         let object = self.get(name, PIECE_BYTES);
         Box::pin(async move {
             let object = object.await?;
@@ -56,10 +58,10 @@ pub trait Objects: fmt::Debug + Send + Sync + 'static {
 
     /// All objects whose names begin with `prefix`, sorted by name. The prefix ends with `/`, or is
     /// empty for all objects.
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>>;
+    fn list<'a>(&'a self, prefix: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>>;
 
     /// Removes an object. Succeeds if there is none.
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()>;
+    fn delete<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()>;
 
     /// Says that the cluster has archived here. From then on, the directory of a node fails with
     /// [`ObjectError::Vanished`] while it has no archive. Other stores have no mount points, and ignore the call.

@@ -1,19 +1,26 @@
 //! Reads old records directly from the archive.
 //!
-//! Many partitions share one cache, which may not have space for a piece of each. So a read downloads ranges of pieces.
+//! Consumers may ask for records that retention has removed from the nodes. The archive stores a segment in
+//! pieces of 8 MiB. Downloading whole pieces for a read would be wasteful: many partitions share one cache,
+//! which may not have space for a piece of each partition. So a read downloads only ranges of pieces:
 //!
-//! 1. Find the segment that contains the offset, in a remembered listing of the log.
-//! 2. Let the engine read the batches from the bytes that are here (`sparse_file`). If it needs others, download
-//!    them and repeat the call. Downloads stay in a cache on the local disk.
-//! 3. A reader that continues where its last read ended needs no index, and its next range is downloaded ahead.
-//!    `readers` chooses the length of the ranges.
+//! 1. Find the segment that contains the offset, in a cached listing of the log.
+//! 2. Let the engine read the batches from the bytes that were downloaded already (`sparse_file`). If it
+//!    needs other bytes, download them and repeat the call. Downloads stay in a cache on the local disk.
+//! 3. A reader that continues where its last read ended needs no index, and its next range is downloaded
+//!    ahead. `readers` chooses the length of the ranges.
 //!
-//! **Nothing unverified is returned.** A manifest has only the digests of whole pieces. So each read proves its batches:
-//! - The checksums of frame and batch prove that a batch is intact, and was written at this position of this log.
-//! - Its leader epoch proves its history, because one leader writes all records of an epoch, and an unsafe recovery
-//!   raises the epoch. The chain would show another history only at the end of the segment.
+//! **Nothing unverified is returned.** The manifest of a segment has only the digests of whole pieces. So
+//! each read verifies its batches in another way:
+//! - The checksums of frame and batch prove that a batch is intact, and was written at this position of this
+//!   log.
+//! - After an unsafe recovery, which discards the end of a log, the archive may have two versions of the same
+//!   offsets (`crate::history`). The leader epoch of a batch proves that it is of the right version, because
+//!   one leader writes all records of an epoch, and an unsafe recovery raises the epoch. The chain (the
+//!   running hash of the log's history) would show a wrong version only at the end of the segment.
 //!
-//! If a proof fails, the read downloads whole pieces, and their digests decide. They replace the cached ranges.
+//! If a checksum is wrong, or if the epoch proves nothing, the read downloads whole pieces and verifies their
+//! digests. These pieces replace the cached ranges.
 //!
 //! Not here: which offsets are still on the node's own disk (`tidelog-node`).
 
@@ -28,11 +35,12 @@ use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use lru::LruCache;
+use parking_lot::Mutex;
 use tidelog_engine::encryption::{Cipher, NoKeys};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_engine::replica::{FramePlace, SealedBatches, SealedFault, SealedIndex, SealedReader};
@@ -44,13 +52,12 @@ use tidelog_wire::lengths::wide;
 
 use crate::archive::Archive;
 use crate::error::ArchiveError;
-use crate::locked;
 use crate::manifest::Manifest;
 use crate::names::ArchivedSegment;
 use crate::objects::ObjectError;
 use cache::Cache;
 use fetching::Fetcher;
-use listings::{Before, Listing, Listings};
+use listings::{Listing, Listings, LocalLog};
 use no_store::NoStore;
 pub use readers::RANGE_BYTES_MIN;
 use readers::{Place, Readers};
@@ -71,12 +78,12 @@ const MANIFESTS_AT_ONCE: usize = 16;
 /// [`ArchiveReader::before`]. Without it, the newest history counts ([`Archive::segments`]).
 #[derive(Clone, Debug)]
 pub struct ArchiveReader {
-    shared: Arc<Shared>,
-    before: Option<Before>,
+    shared: Arc<ReaderState>,
+    before: Option<LocalLog>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ReaderState {
     archive: Archive,
     cache: Arc<Cache>,
     fetcher: Fetcher,
@@ -103,7 +110,7 @@ pub struct ArchivedRead {
 }
 
 /// A segment that is being read.
-struct Opened {
+struct OpenSegment {
     manifest: Arc<Manifest>,
     reader: SealedReader,
     file: SparseFile,
@@ -112,7 +119,7 @@ struct Opened {
     range_bytes_min: u64,
 }
 
-impl Opened {
+impl OpenSegment {
     /// The positions to download if the engine needs those in `missing`.
     fn widened(&self, missing: &Range<u64>) -> Range<u64> {
         // A search repeats its walk after each download. Growing downloads keep a long one to few rounds.
@@ -124,7 +131,7 @@ impl Opened {
 }
 
 /// Whether a batch has the leader epoch that the log has at its offset, or that of the last record of its segment.
-fn has_epoch_of_log(batch: &[u8], manifest: &Manifest, before: Option<&Before>) -> bool {
+fn has_epoch_of_log(batch: &[u8], manifest: &Manifest, before: Option<&LocalLog>) -> bool {
     let Ok(header) = BatchHeader::parse(batch) else { return false };
     let epoch = LeaderEpoch(header.leader_epoch);
     let offset = Offset(header.base_offset.cast_unsigned());
@@ -166,14 +173,14 @@ impl ArchiveReader {
         let indexes = Arc::new(Mutex::new(LruCache::new(INDEXES_MAX)));
         let listings = Arc::default();
         let readers = Arc::default();
-        let shared = Arc::new(Shared { archive, cache, fetcher, listings, indexes, readers });
+        let shared = Arc::new(ReaderState { archive, cache, fetcher, listings, indexes, readers });
         Ok(Self { shared, before: None })
     }
 
     /// Replaces [`RANGE_BYTES_MIN`], also for all clones. With less, a test reads its small segments in several ranges.
     #[must_use]
     pub fn with_range_bytes_min(self, bytes: u64) -> Self {
-        locked(&self.shared.readers).range_bytes_min = bytes.clamp(1, RANGE_BYTES_MIN);
+        self.shared.readers.lock().range_bytes_min = bytes.clamp(1, RANGE_BYTES_MIN);
         self
     }
 
@@ -185,16 +192,16 @@ impl ArchiveReader {
     /// [`ReadError`]: the start of the log is damaged, or moved during the call.
     pub fn before(&self, log: &LogReader) -> Result<Self, ReadError> {
         let start = log.start();
-        let before = Some(Before { start: (start, log.chain_at(start)?), log: log.clone() });
+        let before = Some(LocalLog { start: (start, log.chain_at(start)?), log: log.clone() });
         Ok(Self { shared: Arc::clone(&self.shared), before })
     }
 
     /// The same reader without the store. A call that needs the store fails at once with [`ObjectError::Unavailable`].
     #[must_use]
     pub fn cache_only(&self) -> Self {
-        let Shared { archive, cache, fetcher, listings, indexes, readers } = &*self.shared;
+        let ReaderState { archive, cache, fetcher, listings, indexes, readers } = &*self.shared;
         let archive = Archive::new(Arc::new(NoStore), archive.id());
-        let shared = Shared {
+        let shared = ReaderState {
             fetcher: fetcher.with_archive(archive.clone()),
             archive,
             cache: Arc::clone(cache),
@@ -267,11 +274,11 @@ impl ArchiveReader {
     }
 }
 
-impl Shared {
+impl ReaderState {
     async fn read(
         &self,
         log: LogId,
-        before: Option<&Before>,
+        before: Option<&LocalLog>,
         from: Offset,
         bytes_max: usize,
     ) -> Result<ArchivedRead, ArchiveError> {
@@ -284,9 +291,9 @@ impl Shared {
             return Err(listing.lacks(log, before, from));
         };
 
-        let known = locked(&self.readers).place(log, from);
+        let known = self.readers.lock().place(log, from);
         let read_bytes = known.map_or(0, |known| known.read_bytes);
-        let share = locked(&self.readers).range_bytes(self.cache.capacity(), read_bytes);
+        let share = self.readers.lock().range_bytes(self.cache.capacity(), read_bytes);
         let mut opened = self.open(segment, share).await?;
         let frames = opened.manifest.frames;
         let place = match known.filter(|known| known.segment == *segment && known.frames == frames) {
@@ -305,7 +312,7 @@ impl Shared {
         let here = Place { segment: *segment, frames, position: place.position, read_bytes };
         let read_bytes = read_bytes.saturating_add(passed.saturating_sub(place.position.get()));
         let next = Place { position: read.next.position, read_bytes, ..here };
-        locked(&self.readers).note_read((place.offset, here), (read.next.offset, next), continues);
+        self.readers.lock().note_read((place.offset, here), (read.next.offset, next), continues);
         if let Some(bytes) = share.filter(|_| continues) {
             self.fetcher.read_ahead(&opened.manifest, passed, after, bytes);
         }
@@ -313,29 +320,35 @@ impl Shared {
     }
 
     /// Without a `share` of the cache, the downloads are as short as possible.
-    async fn open(&self, segment: &ArchivedSegment, share: Option<u64>) -> Result<Opened, ArchiveError> {
+    async fn open(&self, segment: &ArchivedSegment, share: Option<u64>) -> Result<OpenSegment, ArchiveError> {
         self.fetcher.advance();
         let manifest = self.fetcher.manifest(segment).await?;
         let reader = SealedReader::new(self.archive.cluster(), &manifest.file());
         let file = SparseFile::new(Arc::clone(&manifest), Arc::clone(&self.cache));
-        let range_bytes_min = locked(&self.readers).range_bytes_min;
-        Ok(Opened { manifest, reader, file, range_bytes: share.unwrap_or(range_bytes_min), range_bytes_min })
+        let range_bytes_min = self.readers.lock().range_bytes_min;
+        Ok(OpenSegment {
+            manifest,
+            reader,
+            file,
+            range_bytes: share.unwrap_or(range_bytes_min),
+            range_bytes_min,
+        })
     }
 
-    async fn index(&self, opened: &mut Opened) -> Result<Arc<SealedIndex>, ArchiveError> {
+    async fn index(&self, opened: &mut OpenSegment) -> Result<Arc<SealedIndex>, ArchiveError> {
         let segment = opened.manifest.segment;
         let frames = opened.manifest.frames;
-        let known = locked(&self.indexes).get(&segment).cloned();
+        let known = self.indexes.lock().get(&segment).cloned();
         if let Some(known) = known.filter(|known| known.frames == frames) {
             return Ok(known.index);
         }
 
         let index = Arc::new(self.complete(opened, |reader, file| reader.index(file)).await?);
-        locked(&self.indexes).put(segment, KnownIndex { frames, index: Arc::clone(&index) });
+        self.indexes.lock().put(segment, KnownIndex { frames, index: Arc::clone(&index) });
         Ok(index)
     }
 
-    async fn place_of(&self, opened: &mut Opened, offset: Offset) -> Result<FramePlace, ArchiveError> {
+    async fn place_of(&self, opened: &mut OpenSegment, offset: Offset) -> Result<FramePlace, ArchiveError> {
         let index = self.index(opened).await?;
         self.complete(opened, |reader, file| reader.place_of(file, &index, offset)).await
     }
@@ -343,8 +356,8 @@ impl Shared {
     /// Reads batches from `place` on, and proves their history. Downloads only if the first batch is not here.
     async fn batches(
         &self,
-        opened: &mut Opened,
-        before: Option<&Before>,
+        opened: &mut OpenSegment,
+        before: Option<&LocalLog>,
         place: FramePlace,
         bytes_max: usize,
     ) -> Result<SealedBatches, ArchiveError> {
@@ -366,7 +379,7 @@ impl Shared {
     /// limits the rounds.
     async fn complete<T>(
         &self,
-        opened: &mut Opened,
+        opened: &mut OpenSegment,
         read: impl Fn(&SealedReader, &SparseFile) -> std::io::Result<Result<T, SealedFault>> + Send,
     ) -> Result<T, ArchiveError> {
         let segment = opened.manifest.segment;
@@ -497,18 +510,18 @@ impl ArchiveReader {
 
 /// The archived records of one log from its start on.
 struct Search<'a> {
-    shared: &'a Shared,
+    shared: &'a ReaderState,
     listing: &'a Listing,
     segments: &'a [ArchivedSegment],
     start: Offset,
-    before: Option<&'a Before>,
+    before: Option<&'a LocalLog>,
 }
 
-impl Shared {
+impl ReaderState {
     async fn search(
         &self,
         log: LogId,
-        before: Option<&Before>,
+        before: Option<&LocalLog>,
         offsets: Range<Offset>,
         time: Option<TimestampMs>,
     ) -> SearchResult {

@@ -1,5 +1,7 @@
-//! Real object stores: S3 and compatible servers, Azure Blob Storage, Google Cloud Storage, and
-//! directories.
+//! Opens a real object store by its URL: S3 or a compatible server, Azure Blob Storage, Google Cloud Storage,
+//! or a directory.
+//!
+//! The URL selects the store, and environment variables give the credentials:
 //!
 //! | URL | settings in the environment |
 //! |---|---|
@@ -8,9 +10,9 @@
 //! | `gs://BUCKET/FOLDER` | `GOOGLE_APPLICATION_CREDENTIALS` |
 //! | `file:///PATH` | none; the directory must exist. All nodes must see the same one |
 //!
-//! `SSL_CERT_FILE` and `SSL_CERT_DIR` replace the certificate authorities of the system.
-//! The crate `object_store` accepts many more settings, and also the roles of cloud machines. The URL
-//! never contains credentials.
+//! `SSL_CERT_FILE` and `SSL_CERT_DIR` replace the certificate authorities of the system. The crate
+//! `object_store` accepts many more settings, and also the roles of cloud machines. The URL never contains
+//! credentials.
 //!
 //! Not here: verification. The archive reads back what it stores.
 

@@ -1,8 +1,8 @@
 //! `#[derive(Coded)]`: gives each variant of an error its code as a value.
 //!
-//! People need the code in the message, and programs need it as a value. Two copies could differ. So the row of a variant
-//! names the code once, in its `#[error]` attribute, and this macro takes it from there while the crate compiles.
-//! `tidelog_wire::codes::Coded` has the rules.
+//! People need the code of an error, such as E0150, in its message, and programs need it as a value. Two
+//! copies of the code could differ. So each variant states its code once, in its `#[error]` attribute, and
+//! this macro takes the code from there at compile time. `tidelog_wire::codes::Coded` has the rules.
 
 use proc_macro2::{Span, TokenStream, TokenTree};
 use quote::{quote, quote_spanned};

@@ -1,15 +1,23 @@
-//! Checkpoints. A checkpoint states that every entry up to a given one is applied, with its
-//! segments synced. It also contains all state that apply needs to continue from there.
+//! Checkpoints: the durable state of a raft group at one entry of its raft log.
 //!
-//! 1. Apply fills a [`Checkpoint`] at an applied entry, syncs the segments that it names, and
-//!    passes it to the engine.
-//! 2. The store writes it next to the older ones: temporary file, sync, rename, sync of the
-//!    directory. The two newest are kept, so a damaged one only means a longer replay.
-//! 3. On load the newest valid checkpoint is used. The raft log may be compacted only up to the
-//!    **older** kept one. Otherwise its entries would be missing if the newer one is damaged.
+//! Without checkpoints, a raft log could never be compacted, and a restart would have to apply all entries
+//! again. A checkpoint states that every entry up to a given index is applied, and that the segments with
+//! these entries are synced. It also contains all state that apply (the execution of committed entries) needs
+//! to continue from there.
 //!
-//! A checkpoint verifies itself: magic, format, length and a CRC over the whole file. Its content
-//! must match its file name.
+//! A checkpoint has the role of the snapshot in section 7 of the [Raft
+//! paper](https://raft.github.io/raft.pdf), but it only refers to the segments and does not contain the
+//! records.
+//!
+//! 1. Apply fills a [`Checkpoint`] at an applied entry, syncs the segments that it names, and passes it to
+//!    the engine.
+//! 2. The store writes it next to the older checkpoints: temporary file, sync, rename, sync of the directory.
+//!    The two newest checkpoints are kept, so a damaged checkpoint only means a longer replay.
+//! 3. On load the newest valid checkpoint is used. The raft log may be compacted only up to the **older**
+//!    kept checkpoint. Otherwise entries would be missing if the newer checkpoint is damaged.
+//!
+//! A checkpoint verifies itself: magic, format, length and a CRC over the whole file. Its content must match
+//! its file name.
 //!
 //! Not here: the content of [`Checkpoint::state`], and syncing the segments.
 
@@ -31,7 +39,7 @@ pub use members::Members;
 pub use store::{CheckpointError, CheckpointVerdict, LoadedCheckpoint, VerifiedCheckpoints};
 
 use crate::invariants::{Contradiction, LogInvariant, at_most, check};
-use crate::log::compaction::Compacted;
+use crate::log::compaction::CompactionProgress;
 use crate::producers::ProducerTable;
 use crate::storage::Position;
 
@@ -127,15 +135,15 @@ pub struct LogCheckpoint {
     /// Ranges known to be damaged on this replica, in rising order, without touching.
     pub damage: Vec<Range<Offset>>,
     /// How far this replica has compacted the log.
-    pub compacted: Compacted,
+    pub compacted: CompactionProgress,
     /// The log takes no more appends because its generation is being deleted.
     pub closed: bool,
 }
 
-/// The state of a group after a given entry.
+/// The state of a raft group after a given entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The group.
+    /// The raft group.
     pub group: GroupId,
     /// The last entry that the state includes.
     pub applied: EntryId,
@@ -144,9 +152,9 @@ pub struct Checkpoint {
     pub last_durable: EntryId,
     /// The version of the apply rules in force.
     pub apply_version: u16,
-    /// The members of the group.
+    /// The members of the raft group.
     pub members: Members,
-    /// The group's logs, sorted by id.
+    /// The raft group's logs, sorted by id.
     pub logs: Vec<LogCheckpoint>,
     /// State of the state machine, in its own versioned format.
     pub state: Bytes,
@@ -162,7 +170,7 @@ impl LogCheckpoint {
     #[must_use]
     pub fn new(log: LogId, config: LogConfig, state: LogState) -> Self {
         let producers = ProducerTable::new();
-        let compacted = Compacted::default();
+        let compacted = CompactionProgress::default();
         Self { log, config, state, producers, damage: Vec::new(), compacted, closed: false }
     }
 

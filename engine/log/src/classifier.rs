@@ -1,16 +1,20 @@
-//! Classifies the bytes of a segment file.
+//! Classifies the bytes of a segment file: valid, unused, torn by a crash, damaged or unreadable.
 //!
-//! Recovery, the first use of a segment, `segment verify` and `segment repair` all decide here, so
-//! they never disagree:
+//! Recovery, the first use of a segment, `segment verify` and `segment repair` must agree about a file.
+//! Otherwise a tool could call bytes harmless that the next start treats as damage. So they all decide here:
 //! 1. [`header`] compares the header of a file with its name.
-//! 2. [`scan`] verifies the frames one by one. Bytes between or after them that belong to no frame
-//!    are a gap, and [`table`] decides about each gap: torn tail, damage, unused space or unreadable.
-//! 3. [`map`](mod@map) collects both into one label for every byte, for tools that show a whole
-//!    file.
+//! 2. [`scan`] verifies the frames (batches as a segment stores them, each with a checksummed header) one by
+//!    one. Bytes that belong to no valid frame are a gap, and [`table`] decides about each gap: torn tail,
+//!    damage, unused space or unreadable.
+//! 3. [`map`](mod@map) combines both results into one label for every byte, for tools that show a whole file.
 //!
-//! The inputs are the file and a [`Context`]: what its name, its neighbors and a checkpoint state.
-//! Nothing is changed here. The callers act on the results: see `crate::log::recovery` and
-//! `crate::offline`.
+//! The most important input is the **durable mark**: the position in a log below which all data was synced.
+//! Invalid bytes below the mark are damage. Above the mark, they are a torn tail: an unsynced write that a
+//! crash left incomplete.
+//!
+//! A [`Context`] has the durable mark, and what the name of the file, the neighboring segments and a
+//! checkpoint say about the file. Nothing is changed here. The callers act on the results: see
+//! `crate::log::recovery` and `crate::offline`.
 
 pub(crate) mod evidence;
 pub(crate) mod header;

@@ -1,5 +1,8 @@
-//! The clock of the engine and of nodes. The engine never reads the time itself; its caller provides a clock.
-//! Embedded logs use [`SystemClock`] unless they are opened with another one.
+//! The clock of the engine and of nodes.
+//!
+//! Tests and the simulator must control the time. So the logs never read the time themselves, and the caller
+//! of the engine provides a clock. Logs that are embedded in a program use [`SystemClock`] unless they are
+//! opened with another clock.
 #![expect(clippy::disallowed_methods, reason = "this is the file that owns the clock")]
 
 use std::fmt;

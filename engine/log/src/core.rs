@@ -1,6 +1,9 @@
-//! The data directory of one engine, shared with all of its logs.
+//! What all logs of one engine share: the storage, the caches, the quarantine (which keeps the bytes that
+//! recovery cuts off), the disk reserve (space that is freed when the disk is full), and the rules for when a
+//! file may be deleted.
 //!
-//! [`Core`] composes the parts. Each part owns its state and does not know [`Core`].
+//! Each log holds a reference to the [`Core`], which only combines these parts. Each part owns its state and
+//! does not know [`Core`].
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +15,7 @@ use crate::classifier::table::Mode;
 use crate::clock::Clock;
 use crate::directory::disk_reserve::DiskReserve;
 use crate::directory::identity::Identity;
-use crate::directory::quarantine::{Quarantine, QuarantineError, Quarantined};
+use crate::directory::quarantine::{NewPiece, Quarantine, QuarantineError};
 use crate::directory::raft_volume::RaftVolume;
 use crate::directory::retention::FileRetention;
 use crate::locks::Arc;
@@ -119,13 +122,13 @@ impl Core {
         &self,
         path: &Path,
         why: &str,
-        attempt: impl Fn(&Quarantine) -> Result<Quarantined, QuarantineError>,
+        attempt: impl Fn(&Quarantine) -> Result<NewPiece, QuarantineError>,
     ) -> Result<QuarantinedPiece, QuarantineError> {
         let (quarantine, reserve) = match &self.raft_volume {
             Some(volume) if path.starts_with(volume.dir()) => (&volume.quarantine, &volume.reserve),
             Some(_) | None => (&self.quarantine, &self.reserve),
         };
-        let Quarantined { path: piece, bytes, evicted } =
+        let NewPiece { path: piece, bytes, evicted } =
             reserve.with_reserve(|| attempt(quarantine), |error| is_full(&error.source))?;
         tracing::warn!(path = %path.display(), piece = %piece.display(), bytes, "moved to quarantine: {why}");
         for evicted in &evicted {

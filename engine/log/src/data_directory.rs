@@ -1,11 +1,12 @@
 //! An open data directory: its lock, its identity, its files and the report of its recovery.
 //!
-//! Opening takes the lock, raises the boot epoch, and lists the logs and checkpoints. The logs
-//! themselves are opened one by one, by one of two engines, which differ in where acknowledged
-//! batches are durable:
+//! Nodes, and programs that embed a log without raft, open a data directory in the same way. The opening
+//! takes the lock, raises the boot epoch (a counter of starts), and lists the logs and checkpoints.
+//!
+//! One of two engines then opens the logs. The engines differ in where an acknowledged batch is durable:
 //! - [`embedded::Engine`](crate::embedded::Engine): in the segment files.
-//! - [`replica::Engine`](crate::replica::Engine): in a raft log. Checkpoints say up to where the
-//!   segment files are durable too.
+//! - [`replica::Engine`](crate::replica::Engine): in a raft log. Checkpoints say up to where the segment
+//!   files are durable too.
 //!
 //! Not here: what is in `DATA/raft` and `DATA/votes`.
 
@@ -46,9 +47,8 @@ use crate::storage::{EntryKind, Storage, is_gone};
 /// Segment files open for reading at once, unless configured otherwise.
 pub const OPEN_FILES_DEFAULT: usize = 512;
 
-/// Segment files that are read may use one of so many file handles of the process, and segment
-/// files that take appends another. The rest is for sockets, the raft log and other files of the
-/// program.
+/// Segment files that are read may use a quarter of the file handles of the process, and segment files that
+/// take appends another quarter. The rest is for sockets, the raft log and other files of the program.
 const HANDLES_SHARE: usize = 4;
 
 /// Most segment files that an engine with the default options keeps open, in a process that may have `handles`.

@@ -1,18 +1,23 @@
-//! Seeded defects: bugs that the simulator or a test must find, in this crate and in those above it.
+//! Seeded defects: deliberate bugs that the simulator or a test must find, in this crate and in the crates
+//! above it.
 //!
-//! 1. Each defect is a branch on [`seeded!`](crate::seeded) at the place where such a bug could occur. Some bugs
-//!    had two places.
+//! A checker that never fails may be unable to fail. So we put known bugs into the code, and verify that the
+//! checkers report them:
+//!
+//! 1. Each defect is a branch on [`seeded!`](crate::seeded) at the place where such a bug could occur. Some
+//!    bugs had two places.
 //! 2. A test activates one defect with [`play`]. A simulation run uses one thread, so the active defect is
 //!    thread-local.
-//! 3. A checker or a test must report it. This proves that they work. `testing/sim/src/defects.rs` says which.
+//! 3. A checker or a test must report it. `testing/sim/src/defects.rs` names the checker or the test for each
+//!    defect.
 //!
-//! Servers are built without the feature `defects`. Then `seeded!` is the constant `false`: the compiler checks
-//! each branch, and removes it.
+//! Servers are built without the feature `defects`. Then `seeded!` is the constant `false`: the compiler
+//! checks each branch, and removes it.
 //!
-//! The second part of the table has bugs that the project really had and that somebody found by
-//! reading. The third part is in the broker, and the fourth in transactions and work queues. Backups, mirrors, encryption and
-//! the handlers of Kafka's requests follow.
-//! `docs/testing/defects.md` says what triggers each one, and which checker should see it.
+//! The second part of the table has bugs that the project really had and that somebody found by reading. The
+//! third part is in the broker, and the fourth in transactions and work queues. Backups, mirrors, encryption
+//! and the handlers of Kafka's requests follow. `docs/testing/defects.md` says what triggers each defect, and
+//! which checker should see it.
 
 use std::cell::Cell;
 
@@ -77,7 +82,7 @@ defects! {
     ExpireProducersEarly,
     /// A node reports ready as soon as its replicas know a leader, even if they lack records.
     ReadyWithoutData,
-    /// A group still counts deleted cursors.
+    /// A raft group still counts deleted cursors.
     MiscountCursors,
     /// Apply panics when a cursor is deleted.
     PanicInApply,

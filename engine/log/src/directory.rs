@@ -1,5 +1,8 @@
-//! The data directory of an engine: its identity, lock, quarantine and disk reserve, which files
-//! must be kept, and where its raft log is.
+//! The parts of a data directory that belong to no single log.
+//!
+//! These are its identity (cluster and node), its lock, its quarantine (for the bytes that recovery cuts
+//! off), its disk reserve (space that is freed when the disk is full), the rules for deleting segment files,
+//! and the location of its raft log.
 
 pub(crate) mod disk_reserve;
 pub(crate) mod error;

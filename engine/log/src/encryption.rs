@@ -1,14 +1,19 @@
 //! Encryption of records at rest: the keys, and the only calls of the cipher.
 //!
+//! Somebody who gets a disk or the archive must not be able to read the records. And an operator must be able
+//! to change a master key without encrypting all records again. So there are three levels of keys:
+//!
 //! 1. An operator gives the `MasterKeys`. They encrypt nothing but keys.
-//! 2. Each channel has random `ChannelKeys`. They are stored as [`WrappedKey`]s, for example in a [`key_file`].
+//! 2. Each channel has random `ChannelKeys`. They are stored as [`WrappedKey`]s, for example in a
+//!    [`key_file`].
 //! 3. A `ChannelKey` and a salt give the AES-256-GCM key of one batch.
 //!
-//! No AES key encrypts two plaintexts, because a salt is either random or a keyed hash of its plaintext. Nothing
-//! counts, so a crash, a restore or a cloned disk cannot repeat one. `docs/formats/encryption.md` has the details.
+//! No AES key encrypts two plaintexts, because a salt is either random or a keyed hash of its plaintext. No
+//! counter is used, so a crash, a restore or a cloned disk cannot repeat a salt. `docs/formats/encryption.md`
+//! has the details.
 //!
-//! The keys need the cargo feature `encryption`. The rest is always there, so that a program without the feature
-//! recognizes an encrypted log.
+//! The keys need the cargo feature `encryption`. The rest is always there, so that a program without the
+//! feature recognizes an encrypted log.
 
 #[cfg(feature = "encryption")]
 mod channel_keys;

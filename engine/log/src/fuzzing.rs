@@ -1,8 +1,10 @@
-//! Entry points for fuzz targets into private code: the frame walk, the index search and the
-//! producer table of a checkpoint. Compiled only for fuzzing and tests; not part of the API.
+//! Entry points through which fuzz targets reach private code.
 //!
-//! Each function returns plain values. The target checks them against properties that hold for any
-//! input.
+//! The walk over the frames of a segment, the index search and the producer table of a checkpoint read
+//! untrusted bytes, but they are not public. This module is compiled only for fuzzing and tests, and is not
+//! part of the API.
+//!
+//! Each function returns plain values. The target checks them against properties that hold for any input.
 
 use std::io;
 

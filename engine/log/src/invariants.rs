@@ -1,12 +1,14 @@
-//! Invariants of a log: conditions that hold at any time, unless the engine has a bug or the memory
-//! is damaged.
+//! Invariants of a log: conditions that always hold, unless the engine has a bug or the memory is damaged.
 //!
-//! 1. The engine checks a condition before it relies on it, in release builds too. A check compares
-//!    numbers that are at hand, often two copies of the same fact.
-//! 2. If the condition does not hold, the engine fences the log and returns a [`BrokenLog`]. The
-//!    process and all other logs continue.
-//! 3. Every later append and sync of the log returns the same error. Opening the log again recovers
-//!    it from its files, which have nothing that was written after the failed check.
+//! Such a fault must not reach the files. It must not end the process either, because the other logs are
+//! healthy. So the engine fences the affected log, which then refuses all writes:
+//!
+//! 1. The engine checks a condition before it relies on it, in release builds too. A check compares numbers
+//!    that are at hand, often two copies of the same fact.
+//! 2. If the condition does not hold, the engine fences the log and returns a [`BrokenLog`]. The process and
+//!    all other logs continue.
+//! 3. Every later append and sync of the log returns the same error. Opening the log again recovers it from
+//!    its files, which have nothing that was written after the failed check.
 //!
 //! `docs/design/invariants.md` lists each condition and the test that breaks it.
 //!
@@ -66,7 +68,7 @@ impl fmt::Display for LogInvariant {
 /// An invariant of a log does not hold. The log takes no more appends until it is opened again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error(
-    "E0150 log {log}: the invariant `{invariant}` does not hold ({left}, {right}); the log is fenced, and its files are \
+    "E0150 {log:#}: the invariant `{invariant}` does not hold ({left}, {right}); the log is fenced, and its files are \
      as before: report this as a bug and test the memory of the machine; a node recovers the log by itself, a program \
      that embeds the engine must open it again"
 )]

@@ -29,9 +29,10 @@
 //! `Records::into_stream` for async programs. `encryption` adds `Log::open_encrypted`. None is on by default.
 //!
 //! # What the engine never does
-//! It knows no network and no raft library, and it never aborts the process: after an error or a bug
-//! that leaves a log in doubt, it refuses appends to that log. All files go through [`storage::Storage`]
-//! and all times through [`directory::Clock`], so that a simulator can make them fail.
+//! It knows no network and no raft library, and it never aborts the process: after an error or a bug that
+//! leaves a log in doubt, it refuses appends to that log. All files go through [`storage::Storage`] and all
+//! times through [`directory::Clock`], so that a simulator can make them fail. The exception is the loading
+//! of master keys, which uses the operating system directly.
 
 mod checkpoint;
 mod classifier;

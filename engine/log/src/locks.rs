@@ -1,16 +1,18 @@
-//! Locks, atomics and threads of the engine: those of the standard library.
+//! The locks, atomics and threads of the engine. Normally they are those of the standard library.
 //!
-//! With the cargo feature `interleave` they are shuttle's instead. Its scheduler decides at every
-//! lock and atomic which thread runs next. A test then repeats the same race in many orders, and a
-//! failing order can be replayed (`cargo xtask interleavings`). Such a build works only inside
-//! shuttle, so a server never enables the feature.
+//! A race between threads shows up only in rare orders, which ordinary tests miss. So the cargo feature
+//! `interleave` replaces these types by those of the crate shuttle. Its scheduler decides at every lock and
+//! atomic which thread runs next. A test then repeats the same race in many orders, and a failing order can
+//! be replayed (`cargo xtask interleavings`). Such a build works only inside shuttle, so a server never
+//! enables the feature.
 //!
-//! All state that engine threads share must use this module, since the scheduler cannot see other
-//! locks. `Arc`, `Weak` and `OnceLock` are always the standard library's, so the initializer of a
-//! `OnceLock` must not take a lock.
+//! All state that engine threads share must use this module, since the scheduler cannot see other locks.
+//! `Arc`, `Weak` and `OnceLock` are always the standard library's, so the initializer of a `OnceLock` must
+//! not take a lock.
 //!
-//! A poisoned lock is used like any other. The engine changes the guarded state only after
-//! everything that can fail, so a panic elsewhere leaves it consistent.
+//! A poisoned lock is used like any other. The engine changes the guarded state only after everything that
+//! can fail, so a panic elsewhere leaves it consistent. The writer of a `BatchLog` is the exception: a panic
+//! may leave it half changed, so the log then refuses all appends.
 
 #[cfg(feature = "interleave")]
 use shuttle as provider;

@@ -1,21 +1,27 @@
-//! A partition log: a sequence of segments with one writer and any number of readers.
+//! A partition log: a sequence of segment files with one writer and any number of readers.
 //!
-//! 1. [`LogWriter::append`] writes offset and epoch into a batch, frames it and writes it with one
-//!    gathered write, or keeps it in a write buffer. It is then visible to readers but **not durable**.
-//! 2. A full segment gets its index and footer, and a new segment begins. The position depends only
-//!    on sizes, so all replicas of a log have the same files.
-//! 3. [`SyncJob::run`] makes everything durable that was written when the job was created. It may
-//!    run on any thread.
-//! 4. After a crash [`recovery`] uses a decision table to keep, cut or mark parts of the files as
-//!    damaged.
+//! The log gives each batch its offsets, returns batches by offset, and keeps its synced batches across a
+//! crash:
 //!
-//! One writer is enough, because offsets, chain and positions are sequential, and entries are
-//! applied sequentially. Readers lock the state that they share with the writer only briefly.
+//! 1. [`LogWriter::append`] writes offset and epoch into a batch, puts a checksummed header before it, which
+//!    makes it a frame, and writes the frame with one gathered write, or keeps it in a write buffer. It is
+//!    then visible to readers but **not durable**.
+//! 2. A full segment gets its index and footer, and a new segment begins. Where a segment ends depends only
+//!    on the applied raft entries, so the replicas of a log normally have the same files. A replica that
+//!    could not read its newest segment may divide the same frames differently.
+//! 3. [`SyncJob::run`] makes everything durable that was written when the job was created. It may run on any
+//!    thread.
+//! 4. After a crash [`recovery`] uses a decision table to keep each part of the files, to cut it off, or to
+//!    mark it as damaged.
 //!
-//! A replica may replace the sealed segments of a compacted log by smaller ones ([`compaction`]).
+//! One writer is enough, because offsets, chain (the running hash of the log's history) and file positions
+//! are sequential, and entries are applied sequentially. Readers lock the state that they share with the
+//! writer only briefly.
 //!
-//! Not here: which entries are appended and what a checkpoint contains (`state`), group commit
-//! of embedded logs (`crate::embedded`), unlinking (`crate::directory::retention`).
+//! A replica may replace the sealed segments of a compacted log by smaller segments ([`compaction`]).
+//!
+//! Not here: which entries are appended and what a checkpoint contains (`state`), group commit of embedded
+//! logs (`crate::embedded`), unlinking (`crate::directory::retention`).
 
 mod checks;
 pub mod compaction;
@@ -41,8 +47,8 @@ pub use error::{AppendError, AppendManyError, LogError, OutOfHandles, ReadError,
 pub use old_segments::{Limit, OldSegments};
 pub use reading::reader::LogReader;
 pub use reading::reader::SegmentExtent;
-pub use reading::verify::{BadRange, Verified};
-pub use reading::watch::{Subscription, Visible};
+pub use reading::verify::{BadRange, VerifiedPiece};
+pub use reading::watch::{Subscription, Visibility};
 pub use recovery::report::{Finding, LogRecovery, QuarantinedPiece};
 pub use suspects::SuspectLogs;
 pub use writing::ahead::{BatchPlace, FrameAhead, SpaceAhead};
@@ -66,7 +72,7 @@ pub struct AppendStamp {
 
 /// Result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Appended {
+pub struct AppendedBatch {
     /// Offset of the first record.
     pub base_offset: Offset,
     /// Offset of the last record.

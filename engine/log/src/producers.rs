@@ -1,25 +1,32 @@
-//! Idempotent producers of one log. Distinguishes a retry from a new batch, with the same result on
-//! every replica.
+//! The idempotent producers of one log, as in Kafka's KIP-98.
 //!
-//! A pure state machine without clock, log or I/O. For each batch, apply calls
-//! [`ProducerTable::check`], appends the batch if the verdict says so, and calls
-//! [`ProducerTable::record`]. Checkpoints and snapshots contain the table. It is never rebuilt from
-//! segments, since retention may remove a segment before or after a producer expires.
+//! A producer that gets no answer sends its batch again, and the log must not store the batch twice. So a
+//! producer numbers its records with sequences, and this table remembers its last batches. For example, after
+//! a batch with the sequences 0 to 4, the same batch again is a duplicate. A batch from sequence 5 on is new,
+//! and a batch from sequence 7 on is out of order. Every replica comes to the same result.
+//!
+//! The table is a pure state machine without clock, log or I/O. For each committed batch, a replica calls
+//! [`ProducerTable::check`], appends the batch if it is new, and calls [`ProducerTable::record`]. Checkpoints
+//! and snapshots contain the table. It is never rebuilt from segments, since retention may remove a segment
+//! before or after a producer expires.
 //!
 //! 1. For each producer the table keeps the epoch and the last [`BATCHES_KEPT`] batches.
-//! 2. A batch with the epoch and the exact sequences of a kept batch is a duplicate and is answered
-//!    with the old offsets. A batch that follows the last one is new. Any other batch is out of
-//!    order.
-//! 3. A lower epoch is fenced. A higher epoch must begin at sequence 0 and clears the kept batches.
-//! 4. An unknown producer must begin at sequence 0. A later batch may have overtaken one that a node
-//!    refused, and clients take its acknowledgement as proof that all earlier batches are stored.
-//! 5. If the table has [`PRODUCERS_MAX`] producers, the one with the oldest append time is evicted.
-//!    Append times are part of the log, so all replicas evict the same one. A producer with an open
+//! 2. A batch with the epoch and the exact sequences of a kept batch is a duplicate and is answered with the
+//!    old offsets. A batch that follows the last batch is new. Any other batch is out of order.
+//! 3. A batch with a lower producer epoch is refused, because a newer instance of its producer has taken
+//!    over. A higher epoch must begin at sequence 0 and clears the kept batches.
+//! 4. An unknown producer must begin at sequence 0. Otherwise its second batch could be stored although a
+//!    node has refused its first batch. The client would take that acknowledgement as proof that the first
+//!    batch is stored too.
+//! 5. If the table has [`PRODUCERS_MAX`] producers, the producer with the oldest append time is evicted.
+//!    Append times are part of the log, so all replicas evict the same producer. A producer with an open
 //!    transaction stays. A caller with its own rule of eviction uses [`ProducerTable::add`].
-//! 6. The table keeps the highest id that it has evicted or expired. Ids rise, so it can tell most new
-//!    producers from those that it has forgotten ([`ProducerTable::may_have_forgotten`]).
+//! 6. The table keeps the highest id that it has evicted or expired. Ids rise, so a producer with a higher id
+//!    is certainly new. A producer with a lower id may have been forgotten in the middle of its sequence
+//!    ([`ProducerTable::may_have_forgotten`]).
 //!
-//! Not here: a retry of a batch that is still in flight. See the proposer.
+//! Not here: a retry of a batch that is still in flight. The leader handles that before it proposes the
+//! batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -101,7 +108,7 @@ impl ProducerStamp {
 
 /// Where and when a batch was appended.
 #[derive(Clone, Copy, Debug)]
-pub struct StoredAt {
+pub struct BatchLocation {
     /// The offset of its first record.
     pub base_offset: Offset,
     /// The chain of the log after it.
@@ -255,14 +262,14 @@ impl ProducerTable {
         chain: Chain,
         append_time: TimestampMs,
     ) {
-        self.record_keeping(stamp, StoredAt { base_offset, chain, append_time }, |_| false);
+        self.record_keeping(stamp, BatchLocation { base_offset, chain, append_time }, |_| false);
     }
 
     /// As [`ProducerTable::record`], but evicts no producer that `stays`. Those must be fewer than [`PRODUCERS_MAX`].
     pub fn record_keeping(
         &mut self,
         stamp: &ProducerStamp,
-        stored: StoredAt,
+        stored: BatchLocation,
         stays: impl Fn(ProducerId) -> bool,
     ) {
         if self.producers.len() >= PRODUCERS_MAX
@@ -275,7 +282,11 @@ impl ProducerTable {
     }
 
     /// As [`ProducerTable::record`], but evicts no producer. The caller limits the size of the table.
-    pub fn add(&mut self, stamp: &ProducerStamp, StoredAt { base_offset, chain, append_time }: StoredAt) {
+    pub fn add(
+        &mut self,
+        stamp: &ProducerStamp,
+        BatchLocation { base_offset, chain, append_time }: BatchLocation,
+    ) {
         let batch = RecordedBatch {
             first_sequence: stamp.first_sequence,
             last_sequence: stamp.last_sequence(),
@@ -315,6 +326,11 @@ impl ProducerTable {
         }
         producer.batches.push(batch);
         debug_assert!(producer.batches.len() <= BATCHES_KEPT, "a producer keeps only its last batches");
+        debug_assert!(
+            self.by_silence.len() == self.producers.len()
+                && self.by_silence.contains(&(batch.append_time, id)),
+            "the order of eviction has each producer once, with the time of its last batch"
+        );
     }
 
     /// Removes the producers whose last batch was appended before `before`. Returns their number.
@@ -322,6 +338,7 @@ impl ProducerTable {
         let silent = self.by_silence.iter().take_while(|(time, _)| *time < before);
         let expired: Vec<_> = silent.map(|(_, id)| *id).collect();
         expired.iter().for_each(|id| self.forget(*id));
+        debug_assert!(self.oldest().is_none_or(|oldest| oldest >= before), "no expired producer remains");
         expired.len()
     }
 
@@ -346,7 +363,9 @@ impl ProducerTable {
     pub fn remove(&mut self, id: ProducerId) -> bool {
         let Some(time) = self.producers.get(&id).map(Producer::last_time) else { return false };
         Arc::make_mut(&mut self.producers).remove(&id);
-        Arc::make_mut(&mut self.by_silence).remove(&(time, id))
+        let was_listed = Arc::make_mut(&mut self.by_silence).remove(&(time, id));
+        debug_assert!(was_listed, "the order of eviction has each producer");
+        was_listed
     }
 
     /// Encodes only the producers, which must not be more than `max`.

@@ -1,8 +1,8 @@
 //! One log of records in one directory: what most programs need.
 //!
-//! [`Log`] adds to a [`BatchLog`] what a program would otherwise write itself: it builds one batch
-//! from each group of records, takes the time from the operating system, removes old records, lets
-//! readers wait, and writes the end mark when it is dropped.
+//! [`Log`] adds to a [`BatchLog`] what a program would otherwise write itself: it builds one batch from the
+//! records of each append, takes the time from the operating system, removes old records, lets readers wait,
+//! and writes an end mark when it is dropped. The mark proves to recovery that the last append was synced.
 
 #[cfg(feature = "encryption")]
 mod encrypted;
@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime};
 use tidelog_wire::batch::{Batch, Codec};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORDS_MAX};
-use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits, PushOutcome};
 
 use crate::clock::{Clock as _, SystemClock};
 use crate::data_directory::{NewIdentity, Options};
@@ -27,7 +27,7 @@ use crate::directory::error::OpenError;
 use crate::embedded::{BatchLog, Engine};
 use crate::encryption::NoKeys;
 use crate::locks::Arc;
-use crate::log::{Appended, OldSegments};
+use crate::log::{AppendedBatch, OldSegments};
 use crate::report::RecoveryReport;
 use crate::storage::os::OsStorage;
 use error::Error;
@@ -225,7 +225,7 @@ impl Log {
         expected: Offset,
         batch: &Batch,
         now: TimestampMs,
-    ) -> Result<Appended, Error> {
+    ) -> Result<AppendedBatch, Error> {
         match self.log.append_if(expected, batch, now).map_err(Error::of_append)? {
             Ok(appended) => {
                 self.log.sync().map_err(Error::InDoubt)?;
@@ -372,8 +372,8 @@ impl Group {
         let time = record.time.map_or(self.now, timestamp_of);
         let headers: Vec<_> = record.headers.iter().map(|(key, value)| (*key, Some(*value))).collect();
         match self.batch.push(time, record.key, Some(record.value), &headers) {
-            Ok(Pushed::Taken) => Ok(()),
-            Ok(Pushed::Full) | Err(BuildError::RecordTooLarge { .. }) => Err(Error::GroupTooLarge {
+            Ok(PushOutcome::Taken) => Ok(()),
+            Ok(PushOutcome::Full) | Err(BuildError::RecordTooLarge { .. }) => Err(Error::GroupTooLarge {
                 records: self.batch.count().saturating_add(1),
                 bytes_max: BATCH_BYTES_CAP,
                 records_max: records_max(),

@@ -1,7 +1,8 @@
-//! The findings and actions of opening an engine and its logs.
+//! The recovery report: what the engine found and did when it opened a data directory and its logs.
 //!
-//! The report grows when logs are opened, when frames of an earlier run are compared, and when a
-//! segment below the durable mark is first used.
+//! After a crash, an operator needs to know whether anything was cut or is damaged. Not everything is known
+//! at the start. So the report grows when logs are opened, when a replica applies its raft entries again and
+//! compares them with its segments, and when an old segment is checked at its first use.
 
 pub mod file;
 pub(crate) mod progress;

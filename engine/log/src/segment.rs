@@ -1,13 +1,18 @@
-//! The segment file: layout, frame walk, sealing and state machine.
+//! The segment file, which stores a consecutive part of a log.
+//!
+//! A reader must be able to find an offset in the file, and to detect damaged or misplaced bytes. So each
+//! batch is stored in a frame with a checksum. A full segment is sealed: it gets an index and a footer.
 //!
 //! ```text
 //! header | frame | frame | ... | frame | index | footer        sealed
 //! header | frame | ... | frame | zeros (embedded: prefill)      active
 //! ```
 //!
-//! The index and the footer depend only on the frames. Sealing can therefore be repeated from any
-//! state and always produces the same bytes. The checksum of a frame covers its own position and
-//! the tag of its log, so a misdirected write is never accepted as a frame.
+//! The index and the footer depend only on the frames. Sealing can therefore be repeated from any state and
+//! always produces the same bytes. The checksum of a frame covers its own position and the tag of its log (a
+//! hash of the log's id). So a write that lands at another position or in another log is not accepted as a
+//! frame. A frame at the same position of another segment of the same log passes the checksum, and is
+//! recognized by its offsets.
 //!
 //! Not here: which segments make up a log, and what recovery decides about them (`crate::log`).
 

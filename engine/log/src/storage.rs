@@ -1,15 +1,16 @@
-//! Every file operation that the engine performs, behind traits, so that a simulator can make each
-//! of them fail.
+//! The traits for every file operation that the engine performs.
+//!
+//! The simulator must be able to make each operation fail, and to lose unsynced data in a crash. So the
+//! engine reaches files only through these traits.
 //!
 //! The rules are those of a POSIX file system:
-//! - Until `sync` of a file returns `Ok`, its writes may be lost, torn at sector granularity, or
-//!   reach the disk in any order. The new length may reach the disk without the data.
-//! - A creation, rename or removal survives a crash only after [`Storage::sync_dir`] of its
-//!   directory.
-//! - After a failed `sync` the state of the unsynced bytes is unknown. Never call `sync` again on
-//!   that file: the kernel may have marked the pages clean.
-//! - Such pages stay readable, also for the next process, and no sync writes them. So a process
-//!   calls [`write_again`] before it syncs bytes that it has not written itself.
+//! - Until `sync` of a file returns `Ok`, its writes may be lost, torn at sector granularity, or reach the
+//!   disk in any order. The new length may reach the disk without the data.
+//! - A creation, rename or removal survives a crash only after [`Storage::sync_dir`] of its directory.
+//! - After a failed `sync` the state of the unsynced bytes is unknown. Never call `sync` again on that file:
+//!   the kernel may have marked the pages clean.
+//! - Such pages stay readable, also for the next process, and no sync writes them. So a process calls
+//!   [`write_again`] before it syncs bytes that it has not written itself.
 //! - A bad block makes at least 4 KiB unreadable. A write or a truncation that keeps a part of it fails too.
 //! - On a full disk, overwrites and new names may fail. A removed file keeps its space until it is closed.
 //!

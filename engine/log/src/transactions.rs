@@ -1,17 +1,23 @@
-//! The transactions of one log: which are open, and how the others have ended.
+//! The transactions of one log: which are open, and which were aborted. They follow the model of Kafka's
+//! KIP-98.
 //!
-//! A producer has at most one open transaction in a log. It begins with the producer's first transactional batch, and
-//! ends with its next control batch. The writer passes each appended batch to [`LogTransactions`], under the lock that
-//! publishes the log end. So a reader never sees a record without the transaction that holds it back.
+//! A log stores the batches of a transaction before their outcome is known. A reader of committed records
+//! must stop before the oldest open transaction, and must skip aborted batches.
 //!
-//! **The control batches are the only complete record of the outcomes.** Segments, the archive, snapshots and repairs
-//! therefore need no further format. A reader learns the outcome of a batch in one of two ways:
-//! 1. The log lists its newest [`ABORTS_LISTED`] aborts. That answers for all batches after the last abort that it has
-//!    dropped, and so for all batches of most logs.
-//! 2. For an older batch, the reader searches the control batches behind it ([`Outcomes`]). Each names the last stable
-//!    offset of its time, so the search ends soon after the transaction.
+//! A producer has at most one open transaction in a log. The transaction begins with the producer's first
+//! transactional batch, and ends with its next control batch, which says commit or abort. The writer passes
+//! each appended batch to [`LogTransactions`], under the lock that publishes the log end. So a reader never
+//! sees a record without knowing its open transaction.
 //!
-//! A batch counts as committed only if one of the two proves that no abort covers it.
+//! **The control batches are the only complete record of the outcomes.** Segments, the archive, snapshots and
+//! repairs therefore need no further format. A reader learns the outcome of a batch in one of two ways:
+//! 1. The log lists its newest [`ABORTS_LISTED`] aborts. The list gives the outcome of every batch after the
+//!    last abort that was dropped from the list. In most logs, no abort was ever dropped.
+//! 2. For an older batch, the reader searches the control batches after that batch ([`Outcomes`]). Each
+//!    control batch names the last stable offset of its time, below which all transactions had ended. So the
+//!    search ends soon after the transaction.
+//!
+//! A batch counts as committed only if the list or the search proves that no abort covers it.
 //!
 //! Not here: who may append to a transaction, and who ends it (`state`).
 
@@ -100,6 +106,10 @@ impl LogTransactions {
                         self.listed_from = self.aborts.remove(0).last.plus(1);
                     }
                     self.aborts.push(Abort { producer: producer.id, first, last: base });
+                    debug_assert!(
+                        self.aborts.len() <= ABORTS_LISTED,
+                        "the list of aborts fits into a checkpoint"
+                    );
                 }
             }
         }
@@ -220,6 +230,7 @@ impl Outcomes {
             self.dropped_from = self.aborts.iter().map(|abort| abort.first).max();
             self.aborts.retain(|abort| Some(abort.first) < self.dropped_from);
         }
+        debug_assert!(self.aborts.len() <= ABORTS_FOUND_MAX, "a search keeps a limited number of aborts");
     }
 }
 

@@ -1,22 +1,22 @@
-//! The record batch: the unit that a client sends, a log stores and a consumer receives, byte for
-//! byte.
+//! The record batch: the unit that a client sends, a log stores and a consumer receives, byte for byte.
 //!
-//! The format is Kafka's RecordBatch v2, big-endian. Its CRC-32C covers bytes 21 to the end. A node
-//! sets base offset and leader epoch, which are before byte 21, so it can patch both without
-//! breaking the producer's checksum.
+//! A node should pass records on without encoding them again, and a consumer should be able to verify the
+//! checksum of the producer. So all use one format: Kafka's [RecordBatch
+//! v2](https://kafka.apache.org/documentation/#recordbatch) from KIP-98, which is big-endian. Its CRC-32C
+//! covers bytes 21 to the end. A node sets the base offset and the leader epoch, which are before byte 21, so
+//! it can patch both without breaking the producer's checksum.
 //!
-//! 1. [`BatchHeader::parse`] reads the 61 bytes of the header. It checks only their presence and
-//!    the magic.
-//! 2. [`Batch::parse`] checks a whole batch once: lengths, checksum, and the rules for producers.
-//!    Code that receives a [`Batch`] need not check it again.
-//! 3. [`Batch::stamped`] returns the batch as a log stores it: 21 new bytes, and the shared rest.
-//! 4. [`AnyBatch::parse`] is for readers of a log. It accepts everything that a Kafka log may
-//!    contain.
-//! 5. [`StoredBatch::parse`] also accepts an encrypted batch, which the other two refuse.
+//! 1. [`BatchHeader::parse`] reads the 61 bytes of the header. It checks only their presence and the magic.
+//! 2. [`Batch::parse`] checks a whole batch once: lengths, checksum, and the rules for a batch from a
+//!    producer. Code that receives a [`Batch`] need not check it again.
+//! 3. [`Batch::stamped`] returns the batch as a log stores it: 21 new bytes with the base offset and the
+//!    leader epoch, and the rest of the batch without a copy.
+//! 4. [`AnyBatch::parse`] is for readers of a log. It accepts everything that a Kafka log may contain.
+//! 5. [`StoredBatch::parse`] also accepts an encrypted batch, which the other two parsers refuse.
 //!
-//! Each rule has its own error: exactly one batch; size within the limit; magic 2; correct
-//! checksum; a known codec; and the rules for attributes, records and producer, which differ
-//! between producers and readers. The table is in `batch/rules.rs`.
+//! Each rule has its own error: exactly one batch; size within the limit; magic 2; correct checksum; a known
+//! codec; and the rules for attributes, records and producer, which differ between producers and readers. The
+//! table is in `batch/rules.rs`.
 //!
 //! Not here: the records inside, see [`crate::records`].
 

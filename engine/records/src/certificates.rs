@@ -1,8 +1,11 @@
 //! Revoked certificates, and what a node reports about the certificates that it uses and sees.
 //!
-//! A [`CertificateId`] is a hash of the public key, not of the whole certificate. The holder of a certificate can
-//! change the bytes of its ECDSA signature without making it invalid, but cannot change the key. Each issued
-//! certificate has a new key. So a revocation does not affect the next certificate of the same name.
+//! A revocation must name a certificate in a way that its holder cannot evade. The holder can change the
+//! bytes of the ECDSA signature without making the certificate invalid, but cannot change the key. So a
+//! [`CertificateId`] is a hash of the public key, not of the whole certificate.
+//!
+//! Each issued certificate has a new key. So a revocation does not affect the next certificate of the same
+//! name.
 //!
 //! Not here: the contents of certificates (`tidelog_tls`), and who may revoke one (`Broker` of the server).
 

@@ -1,4 +1,6 @@
-//! The name of a cluster. It tells people where they are. Programs compare ids, so a new name changes nothing else.
+//! The name of a cluster, which shows people which cluster they are working with.
+//!
+//! Programs compare the ids of clusters, never their names. So renaming a cluster changes nothing else.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,16 +1,20 @@
 //! Reads and writes the fields of files, raft entries, and messages between nodes.
 //!
-//! Numbers are little-endian. A text is its length (2 bytes) and UTF-8. A list is its length (4
-//! bytes) and its items. A set or a map is a list in ascending order without duplicates, so equal
-//! values have equal bytes. An optional value is one byte, 0 or 1, and the value. A result is one
-//! byte, 1 for success, and the value or the error.
+//! All replicas must encode equal values as equal bytes, and a decoder must survive hostile input. So these
+//! formats share one simple encoding.
+//!
+//! Numbers are little-endian. A text is its length (2 bytes) and UTF-8. A list is its length (4 bytes) and
+//! its items. A set or a map is a list in ascending order without duplicates, so equal values have equal
+//! bytes. An optional value is one byte, 0 or 1, and the value. A result is one byte, 1 for success, and the
+//! value or the error.
 //!
 //! 1. A [`Field`] is a type with such an encoding. [`encode_struct`](crate::encode_struct) and
-//!    [`encode_enum`](crate::encode_enum) declare it for a struct or an enum. One declaration serves
-//!    the reader and the writer, so they always agree.
-//! 2. [`FieldReader`] decodes untrusted bytes. It checks every length against its limit, and
-//!    allocates no more memory than the input has bytes. Its errors name the field.
-//! 3. [`FieldWriter`] remembers whether a value exceeds its limit, so that no reader would accept it.
+//!    [`encode_enum`](crate::encode_enum) declare it for a struct or an enum. One declaration serves the
+//!    reader and the writer, so they always agree.
+//! 2. [`FieldReader`] decodes untrusted bytes. It checks every length against its limit, and never reserves
+//!    more memory in advance than the input has bytes. Its errors name the field.
+//! 3. [`FieldWriter`] remembers whether a value exceeds its limit. No reader would accept such bytes, so the
+//!    caller can refuse to store them.
 //!
 //! Not here: checksums, and the meaning of the fields. Both belong to each format.
 
@@ -147,7 +151,7 @@ impl FieldWriter {
         &self.bytes
     }
 
-    /// The bytes, for a reader that handles those of a bug like damaged ones.
+    /// The bytes, even if a text or a list is too long. A reader then rejects them like damaged bytes.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes

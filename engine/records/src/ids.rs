@@ -1,7 +1,8 @@
-//! Number and id types of the system, one type for each meaning.
+//! The number and id types of the system, with one type for each meaning.
 //!
-//! An [`Offset`] counts records of one log, a [`RaftIndex`] counts entries of one raft group. Both
-//! are `u64` underneath. Mixing them up would damage logs, so the only conversion is through `get`.
+//! Many numbers are a `u64`, and mixing them up would damage logs. For example, an [`Offset`] counts the
+//! records of one log, and a [`RaftIndex`] counts the entries of one raft group. So each number has its own
+//! type, and no type converts to another implicitly.
 //!
 //! Not here: a byte position in a file, which only the engine uses.
 
@@ -120,8 +121,8 @@ impl Offset {
     }
 }
 
-/// Identifies a partition log: one partition of one generation of a channel. A log never moves to
-/// another group.
+/// Identifies a partition log: one partition of one generation of a channel. The id stays the same
+/// if a split moves the log to another raft group.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize,
 )]
@@ -148,10 +149,41 @@ pub struct ProducerEpoch {
 
 encode_struct!(ProducerEpoch { id, epoch });
 
+/// How a message refers to a channel whose name it does not know. The generation follows.
+const UNNAMED_CHANNEL: &str = "channel generation ";
+
+/// `{log}` prints `8/3`, for paths, keys and fields that programs read. `{log:#}` prints `partition 3 of channel
+/// generation 8`, for messages that people read. [`with_channel_names`] can add the channel's name later.
 impl fmt::Display for LogId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}/{}", self.generation, self.partition)
+        if out.alternate() {
+            write!(out, "partition {} of {UNNAMED_CHANNEL}{}", self.partition, self.generation)
+        } else {
+            write!(out, "{}/{}", self.generation, self.partition)
+        }
     }
+}
+
+/// Returns `message` with the name of each channel that `name_of` knows, in the place of its generation.
+///
+/// Most errors arise where nobody knows the names of channels, or who will read the message. They print a
+/// [`LogId`] as `partition 3 of channel generation 8`. Just before a person gets the message, this function
+/// turns that into ``partition 3 of channel `orders` ``. It only rewords the message, and decides nothing.
+#[must_use]
+pub fn with_channel_names<'a>(message: &str, name_of: impl Fn(Generation) -> Option<&'a str>) -> String {
+    let mut pieces = message.split(UNNAMED_CHANNEL);
+    let mut named = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let rest = piece.trim_start_matches(|letter: char| letter.is_ascii_digit());
+        // A message that was shortened here may have lost digits.
+        let digits = piece.strip_suffix(rest).filter(|_| !rest.starts_with("..."));
+        let generation = digits.and_then(|digits| digits.parse().ok()).map(Generation);
+        match generation.and_then(&name_of) {
+            Some(name) => named.extend(["channel `", name, "`", rest]),
+            None => named.extend([UNNAMED_CHANNEL, piece]),
+        }
+    }
+    named
 }
 
 macro_rules! random_id {
@@ -231,6 +263,23 @@ pub struct InvalidRandomId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_message_gets_the_names_of_known_channels_and_keeps_the_other_generations() {
+        let log = |generation| LogId { generation: Generation(generation), partition: Partition(3) };
+        let name_of = |generation: Generation| (generation == Generation(8)).then_some("orders");
+        assert_eq!(log(8).to_string(), "8/3", "paths have this form");
+
+        let message = format!("{:#}: it differs from {:#}", log(8), log(81));
+        assert_eq!(
+            with_channel_names(&message, name_of),
+            "partition 3 of channel `orders`: it differs from partition 3 of channel generation 81"
+        );
+        for unchanged in ["", "no channel", "a channel generation is a number", "of channel generation 8..."]
+        {
+            assert_eq!(with_channel_names(unchanged, name_of), unchanged);
+        }
+    }
 
     #[test]
     fn random_ids_survive_text() {

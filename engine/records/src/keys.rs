@@ -1,4 +1,7 @@
-//! How files and messages name the keys of encryption at rest, and how they store one.
+//! The ids and the stored form of the keys for encryption at rest.
+//!
+//! Files and messages must refer to a key without revealing it. So they name a key by its id, and contain a
+//! channel key only wrapped (encrypted) by a master key.
 //!
 //! Nothing here is a secret. The cipher is in the engine, and `docs/formats/encryption.md` has the formats.
 

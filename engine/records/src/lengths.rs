@@ -1,4 +1,6 @@
-//! Converts between lengths in memory and lengths on disk.
+//! Converts between lengths in memory (`usize`) and lengths on disk (`u64`).
+//!
+//! The project bans `as`, because it truncates silently. These functions saturate instead.
 
 /// Converts a length in memory to a length on disk. On all supported platforms `usize` is at most
 /// 64 bits.

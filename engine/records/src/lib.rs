@@ -1,7 +1,8 @@
-//! What all other crates share: the record batch, ids and limits. [`fields`] encodes the formats
+//! The types that all other crates share: the record batch, ids and limits. [`fields`] encodes the formats
 //! that replicas store.
 //!
-//! This crate uses no files, sockets or clocks, and needs only one macro of the project.
+//! This crate uses no files, sockets or clocks, and depends on no other crate of the project except
+//! `tidelog-derive`.
 //!
 //! Not here: the messages of the protocols (`tidelog_messages`).
 

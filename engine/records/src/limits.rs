@@ -1,8 +1,8 @@
 //! Size limits, and assertions that nested limits are consistent.
 //!
-//! A batch travels inside a raft entry, a message, a frame and a stream. If an inner limit exceeded
-//! an outer one, a node could accept a batch that no follower can receive. The assertions at the
-//! end reject such a build.
+//! A batch travels inside a raft entry, which is inside a raft message, a network frame and a QUIC stream. If
+//! an inner limit exceeded an outer limit, a node could accept a batch that no follower can receive. The
+//! assertions at the end reject such a build.
 
 /// Bytes in one KiB.
 pub const KIB: usize = 1024;
@@ -24,7 +24,7 @@ pub const MESSAGE_BYTES_MAX: usize = ENTRY_BYTES_MAX + MIB;
 pub const PEER_FRAME_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 4 * KIB;
 /// Flow-control window of one QUIC stream, between nodes and to clients.
 pub const STREAM_WINDOW_BYTES: usize = 32 * MIB;
-/// Most uncommitted bytes that one group may hold in proposals.
+/// Most uncommitted bytes that one raft group may hold in proposals.
 pub const UNCOMMITTED_BYTES_MAX: usize = 64 * MIB;
 
 /// Largest bincode header of a native-protocol frame. The cluster's metadata needs the most.

@@ -1,7 +1,7 @@
 //! The records inside a batch: varints, headers and compression.
 //!
-//! Producers build batches with [`BatchBuilder`], consumers read records with [`Records`]. Nodes
-//! [`verify()`] the records before the append, and serve batches without parsing them.
+//! Producers build batches with [`BatchBuilder`], consumers read records with [`Records`]. Nodes [`verify()`]
+//! the records before the append, and answer an ordinary fetch without parsing the records.
 //!
 //! 1. [`Records::of`] decompresses the body. It stops at [`limits::DECOMPRESSED_BYTES_MAX`],
 //!    whatever size the body declares. It does not copy an uncompressed body.
@@ -35,7 +35,7 @@ mod varint;
 mod verify;
 
 pub use borrowed::BorrowedRecord;
-pub use builder::{BatchBuilder, BuilderLimits, Pushed};
+pub use builder::{BatchBuilder, BuilderLimits, PushOutcome};
 pub use condition::{EXPECTED_OFFSET, HeaderCondition};
 pub use encoded::{EncodedRecord, EncodedRecords, with_records};
 pub use error::{BuildError, CodecMissing, RecordsError, RetainError};

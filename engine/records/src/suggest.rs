@@ -1,4 +1,4 @@
-//! Suggests the most similar known name for an unknown one.
+//! Suggests a known name for a mistyped name, so that an error message can offer the correction.
 
 /// Returns the candidate with the smallest edit distance, if that is small enough for a typing
 /// error.

@@ -1,6 +1,9 @@
-//! Names of zones. A zone is a set of machines that can fail together: a rack, a building, or an availability zone.
+//! Names of zones. A zone is a set of machines that can fail together: a rack, a building, or an availability
+//! zone.
 //!
-//! The configuration, the catalogue and the command line use the same rule and the same words for a wrong name.
+//! The configuration, the catalogue (the replicated metadata of the cluster) and the command line all check
+//! zone names. They use this module, so they accept the same names and explain a wrong name in the same
+//! words.
 
 use std::collections::BTreeSet;
 

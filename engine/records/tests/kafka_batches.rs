@@ -13,7 +13,7 @@ use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchLimits, HEADER_BYTES
 use tidelog_wire::records::{Record, Records, RecordsError, TransactionEnd, transaction_end, verify};
 
 /// Offset, timestamp, key, value and headers.
-type Expected = (u64, i64, Option<String>, Option<String>, Vec<Header>);
+type ExpectedRecord = (u64, i64, Option<String>, Option<String>, Vec<Header>);
 type Header = (String, Option<String>);
 
 /// Names the file and includes its bytes.
@@ -36,7 +36,7 @@ const HEADERS: [(&str, Option<&str>); 5] =
 const NO_NULL: [(&str, Option<&str>); 4] =
     [("a", Some("1")), ("e", Some("")), ("many", Some("x")), ("many", Some("y"))];
 
-fn record(offset: u64, time: i64, key: Option<&str>, value: Option<&str>) -> Expected {
+fn record(offset: u64, time: i64, key: Option<&str>, value: Option<&str>) -> ExpectedRecord {
     (offset, time, key.map(str::to_owned), value.map(str::to_owned), Vec::new())
 }
 
@@ -45,7 +45,7 @@ fn headers(of: &[(&str, Option<&str>)]) -> Vec<Header> {
 }
 
 /// The three records that most clients sent. Only the third one differs between them.
-fn three(third: Option<&str>, third_headers: &[(&str, Option<&str>)]) -> Vec<Expected> {
+fn three(third: Option<&str>, third_headers: &[(&str, Option<&str>)]) -> Vec<ExpectedRecord> {
     vec![
         record(0, 3000, Some("k1"), Some(&"v1 ".repeat(40))),
         record(1, 1000, Some(""), Some("")),
@@ -54,15 +54,15 @@ fn three(third: Option<&str>, third_headers: &[(&str, Option<&str>)]) -> Vec<Exp
 }
 
 /// Records that are larger than one block of a codec.
-fn large(count: u64) -> Vec<Expected> {
+fn large(count: u64) -> Vec<ExpectedRecord> {
     let value = "0123456789".repeat(100);
     let times = 1000..;
     (0..count).zip(times).map(|(at, time)| record(at, time, Some(&at.to_string()), Some(&value))).collect()
 }
 
 /// Files with the same records, whatever client and codec wrote them.
-fn of_shared_records() -> Vec<(File, Vec<Expected>)> {
-    let same = |files: &[File], records: Vec<Expected>| -> Vec<(File, Vec<Expected>)> {
+fn of_shared_records() -> Vec<(File, Vec<ExpectedRecord>)> {
+    let same = |files: &[File], records: Vec<ExpectedRecord>| -> Vec<(File, Vec<ExpectedRecord>)> {
         files.iter().map(|file| (*file, records.clone())).collect()
     };
     [
@@ -126,7 +126,7 @@ fn of_shared_records() -> Vec<(File, Vec<Expected>)> {
 }
 
 /// Files with records of their own.
-fn of_own_records() -> Vec<(File, Vec<Expected>)> {
+fn of_own_records() -> Vec<(File, Vec<ExpectedRecord>)> {
     let kcat = |offset, key: &str, value: &str| {
         (offset, 1_797_849_601_668, Some(key.to_owned()), Some(value.to_owned()), headers(&HEADERS[..3]))
     };
@@ -183,14 +183,14 @@ fn of_own_records() -> Vec<(File, Vec<Expected>)> {
     ]
 }
 
-fn all() -> Vec<(File, Vec<Expected>)> {
+fn all() -> Vec<(File, Vec<ExpectedRecord>)> {
     let all = [of_shared_records(), of_own_records()].concat();
     assert_eq!(all.len(), 40, "every file once");
     all
 }
 
 /// One file for each codec and framing, and those of a Kafka log. All are short.
-fn samples() -> Vec<(File, Vec<Expected>)> {
+fn samples() -> Vec<(File, Vec<ExpectedRecord>)> {
     let names = [
         "java-4.3.0-none.bin",
         "java-4.3.0-gzip.bin",
@@ -218,14 +218,14 @@ fn strict(bytes: &[u8]) -> Result<Batch, BatchError> {
     Batch::parse(Bytes::copy_from_slice(bytes), BatchLimits::default())
 }
 
-fn plain(record: Record) -> Expected {
+fn plain(record: Record) -> ExpectedRecord {
     let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let headers = record.headers.into_iter().map(|header| (text(header.key), header.value.map(text)));
     let headers = headers.collect();
     (record.offset.get(), record.timestamp.get(), record.key.map(text), record.value.map(text), headers)
 }
 
-fn read(batch: impl AsRef<AnyBatch>) -> Result<Vec<Expected>, RecordsError> {
+fn read(batch: impl AsRef<AnyBatch>) -> Result<Vec<ExpectedRecord>, RecordsError> {
     Records::of(batch)?.map(|record| record.map(plain)).collect()
 }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use redis_protocol::resp2::types::OwnedFrame as Frame;
 use tidelog_server::{
-    ChannelAppend, Connection, FoundRecord, FrontEnd, Host, Later, NewRecord, Offset, Partition, Ports,
+    BoxedFuture, ChannelAppend, Connection, FoundRecord, FrontEnd, Host, NewRecord, Offset, Partition, Ports,
     SearchPage, SearchStart, ServerError, Session, SessionError,
 };
 
@@ -41,7 +41,7 @@ impl FrontEnd for RedisStreams {
         ports.tcp("redis", self.address)
     }
 
-    fn serve(&self, listener: TcpListener, host: Host) -> io::Result<Later<()>> {
+    fn serve(&self, listener: TcpListener, host: Host) -> io::Result<BoxedFuture<()>> {
         host.serve_tcp(listener, converse)
     }
 }

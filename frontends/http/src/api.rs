@@ -40,11 +40,11 @@ use serde_json::{Map, Value};
 
 use super::caller::HttpCaller;
 use super::guard::has_type;
-use super::listener::LacksTls;
+use super::listener::PlaintextMarker;
 use super::problem::{Problem, Refusal};
 use super::{AdminState, Purpose};
-use routes::{BYTES, JSON, Needs, Parsing, ROUTES, Route, Serve};
-use schema::Describe;
+use routes::{BYTES, JSON, Parsing, ROUTES, RequiredAccess, Route, RouteHandler};
+use schema::SchemaFn;
 
 /// A request that agrees with its route.
 pub(super) struct Call {
@@ -101,23 +101,23 @@ async fn answer(
 ) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
     // The guard lets a request without TLS pass only if it is a probe from this machine.
-    let is_local_probe = parts.extensions.get::<LacksTls>().is_some();
-    if let Serve::Probe(serve) = route.serve
-        && (route.needs == Needs::Nothing || is_local_probe)
+    let is_local_probe = parts.extensions.get::<PlaintextMarker>().is_some();
+    if let RouteHandler::Probe(serve) = route.serve
+        && (route.needs == RequiredAccess::Nothing || is_local_probe)
     {
         return Ok(serve(state.observer).await);
     }
 
     let caller = HttpCaller::from_request_parts(&mut parts, &state).await?;
     match route.needs {
-        Needs::Nothing => {}
-        Needs::Viewing => drop(caller.viewing()?),
-        Needs::Acting => drop(caller.acting()?),
+        RequiredAccess::Nothing => {}
+        RequiredAccess::Viewing => drop(caller.viewing()?),
+        RequiredAccess::Acting => drop(caller.acting()?),
     }
 
     let serve = match route.serve {
-        Serve::Probe(serve) => return Ok(serve(state.observer).await),
-        Serve::Call(serve) => serve,
+        RouteHandler::Probe(serve) => return Ok(serve(state.observer).await),
+        RouteHandler::Call(serve) => serve,
     };
     let parameters =
         parameters(schema.get_or_init(|| schema::of_request(route.parameters)), &mut parts).await?;
@@ -130,7 +130,11 @@ async fn answer(
     };
     let waits = parameters.get("wait_ms").is_some_and(|wait| *wait != 0);
     let _place = if waits { caller.begin_wait()? } else { None };
-    serve(Call { caller, parameters, body, bytes, headers: parts.headers }).await
+    let answered = serve(Call { caller, parameters, body, bytes, headers: parts.headers }).await;
+    answered.map_err(|problem| match parts.extensions.get::<HttpCaller>() {
+        Some(caller) => caller.with_channel_names(problem),
+        None => problem,
+    })
 }
 
 /// Refuses what a form of another site could send, also from a browser that is too old for the checks of the guard.
@@ -169,7 +173,7 @@ async fn parameters(schema: &Value, parts: &mut Parts) -> Result<Value, Problem>
     Ok(parameters)
 }
 
-fn json_body(describe: Describe, bytes: &[u8]) -> Result<Value, Problem> {
+fn json_body(describe: SchemaFn, bytes: &[u8]) -> Result<Value, Problem> {
     let body = serde_json::from_slice(bytes)
         .map_err(|error| Problem::malformed(format!("its body is not JSON: {error}")))?;
     schema::check(&schema::of_request(describe), &body, "body").map_err(Problem::malformed)?;

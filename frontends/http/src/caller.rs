@@ -2,7 +2,7 @@
 //!
 //! 1. A request with `Authorization: Basic` or `Bearer` belongs to that user, or fails.
 //! 2. A request with the cookie of a login belongs to its user. An unknown or old cookie is ignored.
-//! 3. Any other request has no login. [`WithoutLogin`] says what it may do.
+//! 3. Any other request has no login. [`AccessWithoutLogin`] says what it may do.
 //!
 //! A node that is cut off may know removed users and old passwords. It accepts no new login. Existing ones
 //! can still see states, because operators need them most then, but cannot read records or change anything.
@@ -17,14 +17,14 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use tidelog_broker::{Broker, Later, Principal, Share};
+use tidelog_broker::{BoxedFuture, Broker, Principal, Share};
 use tidelog_messages::access::Attributes;
 use tidelog_messages::protocol::ClientProtocol;
 use tidelog_wire::ids::{Generation, Incarnation};
 
 use super::AdminState;
 use super::listener::Connection;
-use super::logins::{KnownLogin, LOGIN_LIFETIME, Verified};
+use super::logins::{KnownLogin, LOGIN_LIFETIME, TokenVerification};
 use super::problem::{Problem, Refusal};
 use super::proxies::client_address;
 use tidelog_server::session::{Login, Session, SessionError};
@@ -32,7 +32,7 @@ use tidelog_server::tokens::TOKEN_SESSION_MAX;
 
 /// What a caller without a login may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WithoutLogin {
+pub(crate) enum AccessWithoutLogin {
     /// Nothing, because other machines reach the listener.
     Nothing,
     /// See states and lists.
@@ -82,8 +82,8 @@ fn session_of(
 
     let proof = match (login, state.without_login) {
         (Some(known), _) => known.login.clone(),
-        (None, WithoutLogin::Anonymous) => Login::Anonymous,
-        (None, WithoutLogin::View | WithoutLogin::Nothing) => Login::Observer,
+        (None, AccessWithoutLogin::Anonymous) => Login::Anonymous,
+        (None, AccessWithoutLogin::View | AccessWithoutLogin::Nothing) => Login::Observer,
     };
 
     // The old session may count for the same principal.
@@ -178,9 +178,19 @@ impl HttpCaller {
     pub(crate) fn viewing(&self) -> Result<Arc<Broker>, Problem> {
         match (&self.login, self.state.without_login) {
             (Some(_), _) => Ok(Arc::clone(self.session.broker())),
-            (None, WithoutLogin::View | WithoutLogin::Anonymous) => Ok(Arc::clone(&self.state.observer)),
-            (None, WithoutLogin::Nothing) => Err(SessionError::LoginNeeded.into()),
+            (None, AccessWithoutLogin::View | AccessWithoutLogin::Anonymous) => {
+                Ok(Arc::clone(&self.state.observer))
+            }
+            (None, AccessWithoutLogin::Nothing) => Err(SessionError::LoginNeeded.into()),
         }
+    }
+
+    /// Adds the names of the channels that this caller may see to the message of `problem`.
+    pub(crate) fn with_channel_names(&self, mut problem: Problem) -> Problem {
+        if let Ok(broker) = self.viewing() {
+            problem.message = broker.with_channel_names(&problem.message);
+        }
+        problem
     }
 
     /// The broker for changes, users and permissions. It checks the caller's permissions.
@@ -192,8 +202,10 @@ impl HttpCaller {
     pub(crate) fn acting_session(&self) -> Result<&Session, Problem> {
         match (&self.login, self.state.without_login) {
             (Some(_), _) if self.state.observer.is_cut_off() => Err(SessionError::UsersUnconfirmed.into()),
-            (Some(_), _) | (None, WithoutLogin::Anonymous) => Ok(&self.session),
-            (None, WithoutLogin::View | WithoutLogin::Nothing) => Err(SessionError::LoginNeeded.into()),
+            (Some(_), _) | (None, AccessWithoutLogin::Anonymous) => Ok(&self.session),
+            (None, AccessWithoutLogin::View | AccessWithoutLogin::Nothing) => {
+                Err(SessionError::LoginNeeded.into())
+            }
         }
     }
 
@@ -220,7 +232,7 @@ impl HttpCaller {
     }
 
     /// Completes when a stream to this caller must end: the login is over, or the node stops.
-    pub(crate) fn ended(&self) -> Later<()> {
+    pub(crate) fn ended(&self) -> BoxedFuture<()> {
         let stopped = self.state.observer.stopped();
         let login = self.login.clone();
         Box::pin(async move {
@@ -242,7 +254,7 @@ impl HttpCaller {
     }
 
     /// As [`HttpCaller::log_in`], for a browser that returns from the OIDC provider.
-    pub(super) async fn sign_on(&self, verified: Verified<'_>) -> Result<HeaderValue, Problem> {
+    pub(super) async fn sign_on(&self, verified: TokenVerification<'_>) -> Result<HeaderValue, Problem> {
         let secret = self.state.logins.sign_on(self.from, verified).await?;
         drop(self.log_out());
         Ok(self.cookie(&secret, TOKEN_SESSION_MAX.as_secs()))

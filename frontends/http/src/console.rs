@@ -50,7 +50,7 @@ const ASSETS: [(&str, &str, &str); 3] = [
 
 /// What all callers of a node share.
 #[derive(Default)]
-struct Shared {
+struct ConsoleCaches {
     feeds: Arc<stream::Feeds>,
     plots: Arc<plots::Cache>,
 }
@@ -72,10 +72,10 @@ pub(super) fn router() -> Router<AdminState> {
         router =
             router.route(path, get(move || async move { ([(header::CONTENT_TYPE, content_type)], content) }));
     }
-    router.layer(Extension(Arc::new(Shared::default())))
+    router.layer(Extension(Arc::new(ConsoleCaches::default())))
 }
 
-impl Shared {
+impl ConsoleCaches {
     fn visit(&self, caller: HttpCaller, page: &str, fields: Fields) -> (&'static Route, Visit) {
         let route = pages::find(page);
         (route, Visit { caller, page: route.name, fields, plots: Arc::clone(&self.plots) })
@@ -83,7 +83,7 @@ impl Shared {
 }
 
 async fn show(
-    Extension(shared): Extension<Arc<Shared>>,
+    Extension(shared): Extension<Arc<ConsoleCaches>>,
     caller: HttpCaller,
     Path(page): Path<String>,
     Query(query): Query<Pairs>,
@@ -93,7 +93,7 @@ async fn show(
 }
 
 async fn follow(
-    Extension(shared): Extension<Arc<Shared>>,
+    Extension(shared): Extension<Arc<ConsoleCaches>>,
     caller: HttpCaller,
     Path(page): Path<String>,
     Query(query): Query<Pairs>,
@@ -104,7 +104,7 @@ async fn follow(
 }
 
 async fn submit(
-    Extension(shared): Extension<Arc<Shared>>,
+    Extension(shared): Extension<Arc<ConsoleCaches>>,
     caller: HttpCaller,
     Path(page): Path<String>,
     form: Result<Form<Pairs>, FormRejection>,
@@ -139,6 +139,8 @@ async fn respond(
     refused: Option<Problem>,
 ) -> Response {
     let (verdict, page) = tokio::join!(verdict::render(&visit.caller, route.is_overview()), page);
+    let page = page.map_err(|problem| visit.caller.with_channel_names(problem));
+    let refused = refused.map(|problem| visit.caller.with_channel_names(problem));
     let status = refused.as_ref().or(page.as_ref().err()).map_or(StatusCode::OK, |problem| problem.status);
     let page = match (page, refused) {
         (Ok(page), None) => page,

@@ -8,10 +8,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
 use tidelog_tls::scram::ScramHash;
 
 /// The forms of one login, or of all callers without one.
@@ -19,11 +19,11 @@ pub(super) struct Forms {
     key: [u8; 16],
     issued: AtomicU64,
     used_max: usize,
-    used: Mutex<Used>,
+    used: Mutex<UsedNumbers>,
 }
 
 #[derive(Default)]
-struct Used {
+struct UsedNumbers {
     /// All numbers below this one count as used.
     below: u64,
     numbers: BTreeSet<u64>,
@@ -50,7 +50,7 @@ impl Forms {
             return false;
         }
 
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.used.lock();
         if number < used.below || !used.numbers.insert(number) {
             return false;
         }
@@ -83,7 +83,7 @@ mod tests {
         for token in &tokens[..10] {
             assert!(!forms.redeem(token), "also if it is no longer stored");
         }
-        assert_eq!(forms.used.lock().unwrap().numbers.len(), 4);
+        assert_eq!(forms.used.lock().numbers.len(), 4);
         assert!(forms.redeem(&tokens[999]) && forms.redeem(&tokens[10]));
     }
 

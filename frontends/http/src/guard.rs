@@ -22,7 +22,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
-use tidelog_broker::{BrokerError, InUse, Share};
+use tidelog_broker::{BrokerError, LimitUsage, Share};
 use tidelog_server::session::{Session, SessionError};
 use tidelog_wire::lengths::wide;
 use tokio::sync::mpsc;
@@ -30,7 +30,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::caller::{HttpCaller, bearer};
-use super::listener::{Connection, LacksTls};
+use super::listener::{Connection, PlaintextMarker};
 use super::problem::{Problem, Refusal};
 use super::{AdminState, Purpose, hosts};
 
@@ -99,13 +99,14 @@ async fn pass(state: AdminState, mut request: Request, next: Next) -> Result<Res
     let connection = connection.ok_or_else(|| Problem::bug("a request without a connection"))?;
     let is_probe = matches!(request.uri().path(), "/healthz" | "/readyz");
     // Programs that have started the node wait for it this way.
-    if request.extensions().get::<LacksTls>().is_some() && !(is_probe && connection.from.is_loopback()) {
+    if request.extensions().get::<PlaintextMarker>().is_some() && !(is_probe && connection.from.is_loopback())
+    {
         return Err(Refusal::TlsNeeded.into());
     }
 
     hosts::check(&state, request.uri(), request.headers())?;
     check_site(request.method(), request.headers())?;
-    if state.purpose == Purpose::Probes || request.extensions().get::<LacksTls>().is_some() {
+    if state.purpose == Purpose::Probes || request.extensions().get::<PlaintextMarker>().is_some() {
         request.headers_mut().remove(header::AUTHORIZATION);
     }
     if is_probe {
@@ -248,7 +249,7 @@ async fn read_body(
     body: &mut BodyDataStream,
     max: usize,
     too_large: Problem,
-    mut reserve: impl FnMut(u64) -> Result<(), InUse>,
+    mut reserve: impl FnMut(u64) -> Result<(), LimitUsage>,
 ) -> Result<Vec<u8>, Problem> {
     let mut admit = |bytes: usize| {
         if bytes > max {
@@ -256,7 +257,8 @@ async fn read_body(
         }
 
         let reserved = reserve(wide(bytes.saturating_sub(LOGIN_BYTES_MAX)));
-        reserved.map_err(|InUse { used, max, .. }| Problem::from(SessionError::TooManyBytes { used, max }))
+        reserved
+            .map_err(|LimitUsage { used, max, .. }| Problem::from(SessionError::TooManyBytes { used, max }))
     };
 
     let announced = announced_bytes(headers).unwrap_or(0);

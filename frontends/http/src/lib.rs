@@ -48,14 +48,14 @@ use tidelog_broker::Broker;
 use tidelog_messages::access::AddressRange;
 use tidelog_server::config::Security;
 use tidelog_server::session::Clients;
-use tidelog_server::{Current, FrontEnd, Host, Later, Ports, STOP_WITHIN, ServerError};
+use tidelog_server::{BoxedFuture, FrontEnd, Host, LiveValue, Ports, STOP_WITHIN, ServerError};
 use tidelog_tls::HostCredentials;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use caller::WithoutLogin;
+use caller::AccessWithoutLogin;
 use logins::Logins;
-pub use maintenance::InMaintenance;
+pub use maintenance::MaintenanceNotice;
 use operations::BackupStore;
 use places::Places;
 use worker::Worker;
@@ -112,7 +112,7 @@ impl FrontEnd for Http {
         Ok((ports.admin()?, metrics))
     }
 
-    fn serve(&self, (admin, metrics): Self::Sockets, host: Host) -> io::Result<Later<()>> {
+    fn serve(&self, (admin, metrics): Self::Sockets, host: Host) -> io::Result<BoxedFuture<()>> {
         let settings = self.settings(&host, admin.local_addr()?);
         let public = AdminSettings {
             hosts: settings.hosts.clone(),
@@ -147,9 +147,9 @@ pub(crate) struct AdminSettings {
     /// Whether the node serves Kafka clients without a login.
     pub(crate) has_anonymous_clients: bool,
     /// The store with the backups.
-    pub(crate) archive_url: Current<String>,
+    pub(crate) archive_url: LiveValue<String>,
     /// The console's client at the OIDC provider.
-    pub(crate) sign_on: Current<Arc<tidelog_oidc::Console>>,
+    pub(crate) sign_on: LiveValue<Arc<tidelog_oidc::Console>>,
     /// The proxies whose `X-Forwarded-For` counts.
     pub(crate) trusted_proxies: BTreeSet<AddressRange>,
     pub(crate) lost_log_lines: Option<fn() -> u64>,
@@ -165,12 +165,12 @@ pub(crate) enum Purpose {
 }
 
 /// A listener, and the address that decides who may use it.
-struct Bound {
+struct BoundListener {
     listener: TcpListener,
     address: SocketAddr,
 }
 
-impl Bound {
+impl BoundListener {
     fn of(listener: TcpListener) -> io::Result<Self> {
         Ok(Self { address: listener.local_addr()?, listener })
     }
@@ -188,9 +188,9 @@ pub(crate) struct AdminState {
     /// Allowed names in `Host`. `None` allows all.
     hosts: Option<Arc<BTreeSet<String>>>,
     tls: Option<HostCredentials>,
-    without_login: WithoutLogin,
+    without_login: AccessWithoutLogin,
     logins: Arc<Logins>,
-    sign_on: Current<Arc<tidelog_oidc::Console>>,
+    sign_on: LiveValue<Arc<tidelog_oidc::Console>>,
     /// Name of the session's cookie.
     cookie: Arc<str>,
     store: Arc<BackupStore>,
@@ -219,12 +219,12 @@ impl AdminFrontEnd {
             Purpose::Everything => api::router(purpose).merge(console::router()),
             Purpose::Probes => api::router(purpose),
         };
-        Self::serve(Arc::clone(clients), Bound::of(listener)?, settings, purpose, routes)
+        Self::serve(Arc::clone(clients), BoundListener::of(listener)?, settings, purpose, routes)
     }
 
     fn serve(
         clients: Arc<Clients>,
-        Bound { listener, address }: Bound,
+        BoundListener { listener, address }: BoundListener,
         settings: AdminSettings,
         purpose: Purpose,
         routes: Router<AdminState>,
@@ -247,10 +247,10 @@ impl AdminFrontEnd {
         };
         let is_local = address.ip().is_loopback() || (is_development && tls.is_none());
         let without_login = match purpose {
-            Purpose::Probes => WithoutLogin::View,
-            Purpose::Everything if is_local && has_anonymous_clients => WithoutLogin::Anonymous,
-            Purpose::Everything if is_local => WithoutLogin::View,
-            Purpose::Everything if tls.is_some() => WithoutLogin::Nothing,
+            Purpose::Probes => AccessWithoutLogin::View,
+            Purpose::Everything if is_local && has_anonymous_clients => AccessWithoutLogin::Anonymous,
+            Purpose::Everything if is_local => AccessWithoutLogin::View,
+            Purpose::Everything if tls.is_some() => AccessWithoutLogin::Nothing,
             Purpose::Everything => return Err(io::Error::other(format!("{address} needs a certificate"))),
         };
 

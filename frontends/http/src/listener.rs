@@ -23,7 +23,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tidelog_broker::ListedConnection;
-use tidelog_server::session::{Stalled, seldom};
+use tidelog_server::session::{StallReason, seldom};
 use tidelog_tls::HostCredentials;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -66,7 +66,7 @@ impl Connection {
     }
 
     /// Completes when an answer holds memory of the node without progress.
-    async fn stalled(&self) -> Stalled {
+    async fn stalled(&self) -> StallReason {
         let mut sessions = self.session.subscribe();
         loop {
             let open = sessions.borrow_and_update().clone();
@@ -87,7 +87,7 @@ impl Connection {
 
 /// An extension of requests that are not encrypted, although the listener has a certificate.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LacksTls;
+pub(super) struct PlaintextMarker;
 
 /// Serves `router` until `stopped` completes, and then completes the requests that it has read.
 ///
@@ -157,13 +157,13 @@ fn first_to_close(oldest_first: &VecDeque<(AbortHandle, Weak<Connection>)>) -> O
 async fn open(
     stream: TcpStream,
     tls: Option<HostCredentials>,
-) -> Option<(Box<dyn Socket>, Option<LacksTls>)> {
+) -> Option<(Box<dyn Socket>, Option<PlaintextMarker>)> {
     stream.set_nodelay(true).ok()?;
     let Some(tls) = tls else { return Some((Box::new(stream), None)) };
     let mut first = [0];
     stream.peek(&mut first).await.ok()?;
     if first != [TLS_HANDSHAKE] {
-        return Some((Box::new(stream), Some(LacksTls)));
+        return Some((Box::new(stream), Some(PlaintextMarker)));
     }
 
     let accepted = Box::pin(tls.accept(stream)).await;

@@ -15,11 +15,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_broker::{Random as _, Roles, SystemRandom};
 use tidelog_messages::protocol::{TokenError, TokenLogin};
 use tidelog_tls::scram::ScramHash;
@@ -48,7 +49,7 @@ const HASH: ScramHash = ScramHash::Sha256;
 const HASHING_ENDED: &str = "the thread that hashes a password has ended";
 
 /// Asks the OIDC provider who a browser is.
-pub(super) type Verified<'a> = BoxFuture<'a, Result<TokenLogin, TokenError>>;
+pub(super) type TokenVerification<'a> = BoxFuture<'a, Result<TokenLogin, TokenError>>;
 
 /// The logins of one listener.
 pub(super) struct Logins {
@@ -90,7 +91,7 @@ impl KnownLogin {
     }
 
     fn addresses(&self) -> MutexGuard<'_, BTreeSet<IpAddr>> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock()
     }
 
     fn add_address(&self, from: IpAddr) {
@@ -147,7 +148,7 @@ impl Logins {
     pub(super) async fn sign_on(
         self: &Arc<Self>,
         from: IpAddr,
-        verified: Verified<'_>,
+        verified: TokenVerification<'_>,
     ) -> Result<String, Problem> {
         let place = self.sign_ons.enter(from).ok_or(SessionError::TooManyLogins)?;
         tokio::spawn(tokio::time::sleep(PENALTY).map(|()| drop(place)).boxed());
@@ -289,6 +290,6 @@ impl Logins {
     }
 
     fn table(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Arc<KnownLogin>>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }

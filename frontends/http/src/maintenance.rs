@@ -20,14 +20,14 @@ use super::{PROBE_CONNECTIONS_MAX, listener};
      restart this process",
     data_dir.display()
 )]
-pub struct InMaintenance {
+pub struct MaintenanceNotice {
     /// The id of the node.
     pub node: u64,
     /// Its data directory.
     pub data_dir: PathBuf,
 }
 
-impl InMaintenance {
+impl MaintenanceNotice {
     /// Answers probes at `socket` until the future is dropped.
     pub async fn serve(self, socket: TcpListener) {
         let router = Router::new()

@@ -9,9 +9,10 @@
 //! | may read records or change something | half as many places as connections, until its answer is sent |
 //! | waits, or is an event stream | a third as many, in addition or instead |
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
-use tidelog_broker::{Broker, Budget, InUse, Principal, Share};
+use parking_lot::Mutex;
+use tidelog_broker::{Broker, Budget, LimitUsage, Principal, Share};
 use tidelog_wire::lengths::wide;
 
 use super::problem::Refusal;
@@ -39,16 +40,16 @@ impl Places {
     }
 
     pub(super) fn take_for_request(&self, user: Option<&str>) -> Result<Share, Refusal> {
-        take(&self.requests, user).map_err(|InUse { max, .. }| Refusal::TooManyRequests { max })
+        take(&self.requests, user).map_err(|LimitUsage { max, .. }| Refusal::TooManyRequests { max })
     }
 
     pub(super) fn take_for_stream(&self, user: Option<&str>) -> Result<Share, Refusal> {
         take(&self.streams, user)
-            .map_err(|InUse { max, .. }| Refusal::TooManyStreams { max, all: self.streams_max })
+            .map_err(|LimitUsage { max, .. }| Refusal::TooManyStreams { max, all: self.streams_max })
     }
 }
 
-fn take(places: &Arc<Budget>, user: Option<&str>) -> Result<Share, InUse> {
+fn take(places: &Arc<Budget>, user: Option<&str>) -> Result<Share, LimitUsage> {
     let principal = user.map_or(Principal::Anonymous, |name| Principal::User(name.to_owned()));
     let mut place = places.share(Some(&principal));
     place.resize(1).map(|()| place)
@@ -71,7 +72,7 @@ impl Place {
     /// Keeps `place` until the result is dropped.
     pub(super) fn hold(&self, place: Share) -> Arc<Share> {
         let place = Arc::new(place);
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.lock();
         held.retain(|place| place.strong_count() > 0);
         held.push(Arc::downgrade(&place));
         place
@@ -82,7 +83,7 @@ impl Place {
     }
 
     pub(super) fn is_taken(&self) -> bool {
-        let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let held = self.held.lock();
         self.is_stream() || held.iter().any(|place| place.strong_count() > 0)
     }
 }

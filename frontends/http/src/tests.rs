@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use super::api::routes::{PROMETHEUS, ROUTES};
 use super::listener::HEADERS_MAX;
 use super::*;
-use client::{Answer, CONNECTIONS_MAX, Client, PLACES_MAX, Served, ask, ask_as, clients, parsed, serve};
+use client::{Answer, CONNECTIONS_MAX, Client, PLACES_MAX, TestServer, ask, ask_as, clients, parsed, serve};
 
 #[tokio::test]
 async fn a_node_is_alive_before_it_is_ready_and_ready_once_every_group_has_a_leader() {

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tidelog_broker::{Broker, ClientInfo, Later, PARTITIONS_MAX};
+use tidelog_broker::{BoxedFuture, Broker, ClientInfo, PARTITIONS_MAX};
 use tidelog_messages::kafka::{
     ApiKey, ApiVersionsResponse, DecodeError, ErrorCode, Request, RequestHeader, Response,
     SaslAuthenticateResponse, SaslHandshakeResponse, api_versions_response, decode_header, decode_request,
@@ -38,7 +38,7 @@ use tidelog_messages::kafka::{
 };
 
 use super::brokers;
-use super::connection::{Broken, Client, Reply};
+use super::connection::{Client, CloseReason, Reply};
 use super::throttling::{self, Admission};
 use tidelog_server::session::ResponseBudget;
 
@@ -84,7 +84,7 @@ pub(super) async fn begin(
     client: &Arc<Client>,
     frame: Bytes,
     mut admission: Admission,
-) -> Result<(ApiKey, Later<Reply>), Broken> {
+) -> Result<(ApiKey, BoxedFuture<Reply>), CloseReason> {
     let header = decode_header(&frame)?;
     let api = header.api;
     let version = header.version;
@@ -96,7 +96,7 @@ pub(super) async fn begin(
     let request = decode_request(frame)?;
     let named = named(&request);
     if !u32::try_from(named).is_ok_and(|named| named <= PARTITIONS_MAX) {
-        return Err(Broken::NamesTooMuch(named));
+        return Err(CloseReason::NamesTooMuch(named));
     }
 
     let client = Arc::clone(client);
@@ -119,7 +119,7 @@ pub(super) async fn begin(
                 return reply(&header, &Response::Produce(response), None);
             }
             // A closed connection is the only way to report a failed batch.
-            match produce::first_error(&response).map(Broken::Unacknowledged) {
+            match produce::first_error(&response).map(CloseReason::Unacknowledged) {
                 None => Reply::Nothing,
                 // A full close would drop the requests that wait behind this one.
                 Some(broken) if is_held && client.broker().may_write() => Reply::CloseSending(broken),

@@ -9,7 +9,7 @@ use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::{LogId, NodeId};
 
 use super::connection::Client;
-use tidelog_server::config::{ByListener, ListenerName};
+use tidelog_server::config::{ListenerMap, ListenerName};
 
 /// The brokers that a client should use.
 pub(super) fn serving(client: &Client, nodes: &[NodeInfo]) -> Vec<NodeEndpoint> {
@@ -22,7 +22,7 @@ pub(super) fn serving(client: &Client, nodes: &[NodeInfo]) -> Vec<NodeEndpoint> 
 /// The nodes that have this listener, with its addresses. Others cannot be reached the same way.
 fn reachable(nodes: &[NodeInfo], listener: &ListenerName) -> Vec<NodeEndpoint> {
     let reachable = nodes.iter().filter_map(|node| {
-        let addresses: ByListener<Address> = node.kafka.as_deref()?.parse().ok()?;
+        let addresses: ListenerMap<Address> = node.kafka.as_deref()?.parse().ok()?;
         let address = addresses.get(listener)?;
         let host = host_of(address);
         let node_id = i32::try_from(node.node.get()).ok()?;

@@ -45,20 +45,20 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frames::{FrameReader, Outbox};
-use super::login::{Denied, Intercepted, LoggedIn, TokenSession, User, login};
+use super::login::{CompletedLogin, Interception, LoginDenial, TokenSession, User, login};
 use super::sessions::Session as FetchSession;
 use super::share_sessions::ShareSession;
-use super::socket::{Layered, Socket};
+use super::socket::{LayeredSocket, Socket};
 use super::throttling::{Throttle, arrival_of_head, is_unanswered};
-use super::{Listener, Shared, apis};
+use super::{FrontEndState, Listener, apis};
 use tidelog_broker::{
-    Broker, Later, ListedConnection, Principal, ProducePipeline, TransactionSession, ZoneReads,
+    BoxedFuture, Broker, ListedConnection, Principal, ProducePipeline, TransactionSession, ZoneReads,
 };
 use tidelog_server::config::Security;
 use tidelog_server::session::seldom;
 use tidelog_server::session::{
-    Authority, Ended, Login, LoginPermit, RequestShare, ResponseBudget, Revocation, Session, ShareInUse,
-    Stalled,
+    Authority, Login, LoginPermit, RequestShare, ResponseBudget, Revocation, Session, SessionEnd, ShareInUse,
+    StallReason,
 };
 
 /// Longest time between two requests. Kafka's limit is the same.
@@ -69,7 +69,7 @@ const FAREWELL_MAX: Duration = Duration::from_secs(1);
 /// The state that the requests of a connection share.
 #[derive(Debug)]
 pub(super) struct Client {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<FrontEndState>,
     /// What it may do and use.
     pub(super) session: Session,
     /// The listener that the client connected to.
@@ -81,7 +81,7 @@ pub(super) struct Client {
     /// Its fetch session.
     pub(super) fetch_session: Mutex<Option<FetchSession>>,
     /// The share session that it has opened last.
-    pub(super) share_session: std::sync::Mutex<Option<Arc<ShareSession>>>,
+    pub(super) share_session: parking_lot::Mutex<Option<Arc<ShareSession>>>,
     /// Whether it has closed its side of the connection.
     pub(super) has_closed: watch::Sender<bool>,
     /// Whether the node has forwarded one of its batches to the leader.
@@ -103,11 +103,11 @@ pub(super) struct Client {
 impl Client {
     /// Opens the session of a client that has logged in.
     pub(super) fn open(
-        shared: Arc<Shared>,
+        shared: Arc<FrontEndState>,
         listener: Arc<Listener>,
         login: Login,
         from: SocketAddr,
-    ) -> Result<Self, Broken> {
+    ) -> Result<Self, CloseReason> {
         let session = shared.clients.open(login, from)?;
         Ok(Self {
             listed: session.broker().list_connection(ClientProtocol::Kafka, from),
@@ -117,7 +117,7 @@ impl Client {
             from,
             fetches: AtomicUsize::new(0),
             fetch_session: Mutex::default(),
-            share_session: std::sync::Mutex::default(),
+            share_session: parking_lot::Mutex::default(),
             has_closed: watch::Sender::new(false),
             is_misdirected: AtomicBool::new(false),
             is_held: AtomicBool::new(false),
@@ -155,14 +155,14 @@ pub(super) enum Reply {
     /// Sends nothing, because the client wants no answer.
     Nothing,
     /// Closes the connection.
-    Close(Broken),
+    Close(CloseReason),
     /// Closes only the sending side, and goes on with the requests that arrive.
-    CloseSending(Broken),
+    CloseSending(CloseReason),
 }
 
 /// Why the node closes a connection.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Broken {
+pub(super) enum CloseReason {
     #[error(transparent)]
     Request(#[from] DecodeError),
     #[error("a request names {0} topics or partitions, which is more than a cluster can have")]
@@ -172,7 +172,7 @@ pub(super) enum Broken {
     #[error("the client read no byte of an answer for too long, or reads too slowly")]
     Stalled,
     #[error(transparent)]
-    Holding(Stalled),
+    Holding(StallReason),
     #[error(transparent)]
     Share(#[from] ShareInUse),
     #[error(
@@ -208,9 +208,9 @@ pub(super) enum Broken {
 pub(super) enum End {
     /// The client has disconnected, or was idle.
     Gone,
-    Broken(Broken),
+    Broken(CloseReason),
     /// The client has not proved who it is.
-    Denied(Denied),
+    Denied(LoginDenial),
 }
 
 impl From<io::Error> for End {
@@ -219,25 +219,27 @@ impl From<io::Error> for End {
     }
 }
 
-impl From<Ended> for End {
-    fn from(ended: Ended) -> Self {
+impl From<SessionEnd> for End {
+    fn from(ended: SessionEnd) -> Self {
         match ended {
-            Ended::Revoked(Revocation::Certificate(reason)) => Self::Denied(Denied::Certificate(reason)),
-            Ended::Revoked(revocation) => Broken::LoginEnded(revocation).into(),
-            Ended::Stalled(stalled) => Broken::Holding(stalled).into(),
+            SessionEnd::Revoked(Revocation::Certificate(reason)) => {
+                Self::Denied(LoginDenial::Certificate(reason))
+            }
+            SessionEnd::Revoked(revocation) => CloseReason::LoginEnded(revocation).into(),
+            SessionEnd::Stalled(stalled) => CloseReason::Holding(stalled).into(),
         }
     }
 }
 
-impl From<Broken> for End {
-    fn from(broken: Broken) -> Self {
+impl From<CloseReason> for End {
+    fn from(broken: CloseReason) -> Self {
         Self::Broken(broken)
     }
 }
 
 /// What the reader of a connection passes to its writer.
-enum Outgoing {
-    Answer(Pending),
+enum WriterMessage {
+    Answer(PendingReply),
     /// The first byte of the next answer. The writer reports when it is sent.
     FirstByte(oneshot::Sender<()>),
     /// The end of the sending side. The writer reports when all answers are sent.
@@ -245,8 +247,8 @@ enum Outgoing {
 }
 
 /// An unanswered request. Holds its part of the memory for requests.
-struct Pending {
-    reply: Later<Reply>,
+struct PendingReply {
+    reply: BoxedFuture<Reply>,
     api: ApiKey,
     received: Instant,
     _share: RequestShare,
@@ -256,7 +258,7 @@ struct Pending {
 pub(super) struct Arrival {
     pub(super) from: SocketAddr,
     pub(super) listener: Arc<Listener>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<FrontEndState>,
     /// Its place among the clients that have not logged in.
     pub(super) entering: Option<LoginPermit>,
     /// The end of the time for TLS and login together.
@@ -286,24 +288,25 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
     // An error in an answer would not help: clients keep asking a node for as long as it answers.
     let ended = tokio::select! {
         biased;
-        () = seldom(shared.observer.cut_off()) => Err(Broken::CutOff.into()),
+        () = seldom(shared.observer.cut_off()) => Err(CloseReason::CutOff.into()),
         ended = served => ended,
     };
 
     match ended {
         Ok(()) | Err(End::Gone) => {}
         // The client has done nothing wrong, and the node logs the cause once.
-        Err(End::Broken(Broken::CutOff)) => {
+        Err(End::Broken(CloseReason::CutOff)) => {
             shared.observer.counts().kafka_connections_refused.inc();
         }
         // Some clients never log in again, but reconnect.
-        Err(End::Broken(Broken::SessionExpired)) => {
+        Err(End::Broken(CloseReason::SessionExpired)) => {
             shared.observer.counts().kafka_sessions_expired.inc();
         }
         Err(End::Broken(error)) => report_broken(&shared, from, &error),
         Err(End::Denied(reason)) => {
             shared.observer.counts().kafka_logins_failed.inc();
-            let user = if let Denied::WrongPassword { user } = &reason { Some(user.as_str()) } else { None };
+            let user =
+                if let LoginDenial::WrongPassword { user } = &reason { Some(user.as_str()) } else { None };
             shared.clients.note_failed_login(from.ip(), user, &reason.to_string());
             if let Some(hidden) = shared.denials.next() {
                 tracing::warn!(%from, %reason, hidden, "a Kafka client could not log in");
@@ -312,7 +315,7 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
     }
 }
 
-fn report_broken(shared: &Shared, from: SocketAddr, error: &Broken) {
+fn report_broken(shared: &FrontEndState, from: SocketAddr, error: &CloseReason) {
     shared.observer.counts().kafka_connections_broken.inc();
     if let Some(hidden) = shared.lines.next() {
         tracing::info!(%from, %error, hidden, "the connection of a Kafka client is closed");
@@ -341,14 +344,14 @@ async fn serve_encrypted(
 
     let accepting = async {
         handshake.await.map_err(|error: HandshakeError| match error {
-            HandshakeError::Certificate(reason) => End::Denied(Denied::Certificate(reason)),
-            HandshakeError::Protocol(reason) => Broken::Handshake(reason).into(),
+            HandshakeError::Certificate(reason) => End::Denied(LoginDenial::Certificate(reason)),
+            HandshakeError::Protocol(reason) => CloseReason::Handshake(reason).into(),
             HandshakeError::Gone => End::Gone,
         })
     };
 
     let (stream, user) = enter(&arrival, accepting).await?;
-    let mut stream = &Layered::new(stream, |stream| stream.get_ref().0);
+    let mut stream = &LayeredSocket::new(stream, |stream| stream.get_ref().0);
     let certified = user.map(|user| Login::Certificate {
         holder: Some(Principal::User(user.name)),
         certificate: user.certificate,
@@ -364,7 +367,7 @@ async fn serve_encrypted(
 /// Limits the time of a client that has not logged in. Ends at once if the node stops.
 async fn enter<T>(arrival: &Arrival, entering: impl Future<Output = Result<T, End>>) -> Result<T, End> {
     let mut finishing = arrival.shared.finishing.subscribe();
-    let slow = || Broken::SlowLogin(arrival.shared.clients.limits().hello);
+    let slow = || CloseReason::SlowLogin(arrival.shared.clients.limits().hello);
     tokio::select! {
         entered = timeout_at(arrival.login_until, entering) => entered.unwrap_or_else(|_| Err(slow().into())),
         _ = finishing.wait_for(|finishing| *finishing) => Err(End::Gone),
@@ -383,8 +386,8 @@ async fn identify<R: Socket, W: AsyncWrite + Unpin>(
         return Ok(certified.unwrap_or(Login::Anonymous));
     }
     Ok(match enter(arrival, Box::pin(login(arrival, read, out, software))).await? {
-        LoggedIn::Password(User { name, keys }) => Login::Password { user: name, keys },
-        LoggedIn::Token(token) => Login::RenewedToken(token),
+        CompletedLogin::Password(User { name, keys }) => Login::Password { user: name, keys },
+        CompletedLogin::Token(token) => Login::RenewedToken(token),
     })
 }
 
@@ -443,7 +446,7 @@ async fn read_requests<R: Socket>(
     throttle: &mut Throttle,
     mut session: Option<Box<TokenSession>>,
     mut read: FrameReader<R>,
-    queue: mpsc::Sender<Outgoing>,
+    queue: mpsc::Sender<WriterMessage>,
 ) -> Result<(), End> {
     let limits = *client.shared.clients.limits();
     let mut finishing = client.shared.finishing.subscribe();
@@ -474,7 +477,7 @@ async fn read_requests<R: Socket>(
         let arrived = if session.is_some() { Some(arrival_of_head(&mut read, bytes).await?) } else { None };
         let begin_answer = async {
             let (sender, sent) = oneshot::channel();
-            queue.send(Outgoing::FirstByte(sender)).await.map_err(|_| End::Gone)?;
+            queue.send(WriterMessage::FirstByte(sender)).await.map_err(|_| End::Gone)?;
             sent.await.map_err(|_| End::Gone)
         };
         let admission =
@@ -482,7 +485,7 @@ async fn read_requests<R: Socket>(
         let Ok(slot) = queue.reserve().await else { return Ok(()) };
         let share = tokio::select! {
             biased;
-            share = take_memory(client, &mut read, bytes) => share.map_err(Broken::Holding)?,
+            share = take_memory(client, &mut read, bytes) => share.map_err(CloseReason::Holding)?,
             () = &mut finished => return Ok(()),
         };
 
@@ -506,7 +509,7 @@ async fn read_requests<R: Socket>(
             Some(session) => session.limit(api, reply),
             None => reply,
         });
-        slot.send(Outgoing::Answer(Pending { reply, api, received, _share: share }));
+        slot.send(WriterMessage::Answer(PendingReply { reply, api, received, _share: share }));
     }
     Ok(())
 }
@@ -516,7 +519,7 @@ async fn take_memory<R: Socket>(
     client: &Client,
     read: &mut FrameReader<R>,
     bytes: usize,
-) -> Result<RequestShare, Stalled> {
+) -> Result<RequestShare, StallReason> {
     let memory = client.session.request_memory();
     let may_write = client.broker().may_write();
     if !(may_write && client.pipeline.cannot_retry()) {
@@ -530,21 +533,21 @@ async fn take_memory<R: Socket>(
 
 /// Puts what a session has decided behind the answers to all earlier requests.
 async fn pass_on<R: Socket>(
-    Intercepted { answer, end }: Intercepted,
+    Interception { answer, end }: Interception,
     received: Instant,
     share: RequestShare,
-    queue: &mpsc::Sender<Outgoing>,
+    queue: &mpsc::Sender<WriterMessage>,
     read: &mut FrameReader<R>,
 ) -> Result<(), End> {
     if let Some((api, parts)) = answer {
         let reply = Box::pin(std::future::ready(Reply::Send(parts, None)));
-        let answer = Outgoing::Answer(Pending { reply, api, received, _share: share });
+        let answer = WriterMessage::Answer(PendingReply { reply, api, received, _share: share });
         queue.send(answer).await.map_err(|_| End::Gone)?;
     }
 
     let Some(end) = end else { return Ok(()) };
     let (sender, closed) = oneshot::channel();
-    queue.send(Outgoing::Close(sender)).await.map_err(|_| End::Gone)?;
+    queue.send(WriterMessage::Close(sender)).await.map_err(|_| End::Gone)?;
     closed.await.map_err(|_| End::Gone)?;
     // A socket that closes with unread requests is reset, which may destroy the last answers.
     timeout(FAREWELL_MAX, read.discard()).await.unwrap_or_default();
@@ -555,7 +558,7 @@ async fn pass_on<R: Socket>(
 async fn write_answers<W: AsyncWrite + Unpin>(
     Client { session, pipeline, shared, from, is_misdirected, .. }: &Client,
     mut out: Outbox<W>,
-    mut pending: mpsc::Receiver<Outgoing>,
+    mut pending: mpsc::Receiver<WriterMessage>,
 ) -> Result<(), End> {
     let broker = session.broker();
     let mut is_reported = false;
@@ -571,13 +574,13 @@ async fn write_answers<W: AsyncWrite + Unpin>(
 
         out.outlives_client = pipeline.cannot_retry();
         let next = match next {
-            Outgoing::Answer(next) => next,
-            Outgoing::Close(closed) => {
+            WriterMessage::Answer(next) => next,
+            WriterMessage::Close(closed) => {
                 out.close().await?;
                 closed.send(()).unwrap_or_default();
                 continue;
             }
-            Outgoing::FirstByte(sent) => {
+            WriterMessage::FirstByte(sent) => {
                 out.begin_answer().await?;
                 sent.send(()).unwrap_or_default();
                 continue;
@@ -588,7 +591,7 @@ async fn write_answers<W: AsyncWrite + Unpin>(
         broker.counts().observe_request("kafka", next.api.name(), next.received.elapsed());
         // After a pause of the process, a request may be faster than the timer that ends the connection.
         if broker.is_cut_off() {
-            return Err(Broken::CutOff.into());
+            return Err(CloseReason::CutOff.into());
         }
 
         let must_leave = || is_misdirected.load(Ordering::Relaxed) || *shared.draining.borrow();

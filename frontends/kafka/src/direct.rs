@@ -13,9 +13,9 @@ use bytes::Bytes;
 use tidelog_server::config::{ListenerName, Security};
 use tidelog_server::session::{Clients, Login};
 
-use crate::connection::{Broken, Client, Reply};
+use crate::connection::{Client, CloseReason, Reply};
 use crate::throttling::Admission;
-use crate::{KafkaSettings, Listener, Shared, apis};
+use crate::{FrontEndState, KafkaSettings, Listener, apis};
 
 /// The bytes of the size before each frame.
 const SIZE_BYTES: usize = 4;
@@ -23,7 +23,7 @@ const SIZE_BYTES: usize = 4;
 /// The Kafka listener of one node. It has no name, and creates no topic for a request of metadata.
 #[derive(Clone, Debug)]
 pub struct DirectListener {
-    shared: Arc<Shared>,
+    shared: Arc<FrontEndState>,
     listener: Arc<Listener>,
 }
 
@@ -34,7 +34,7 @@ pub struct DirectConnection(Arc<Client>);
 /// Why the node has closed a connection.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub struct Closed(#[from] Broken);
+pub struct ConnectionClosed(#[from] CloseReason);
 
 impl DirectListener {
     /// Creates the state that all connections of `clients` share.
@@ -48,14 +48,14 @@ impl DirectListener {
             tls: None,
             is_local: false,
         };
-        Self { shared: Arc::new(Shared::new(clients, settings)), listener: Arc::new(listener) }
+        Self { shared: Arc::new(FrontEndState::new(clients, settings)), listener: Arc::new(listener) }
     }
 
     /// Connects a client at the address `from`. Nothing checks its `login`.
     ///
     /// # Errors
     /// The principal has its share of the connections.
-    pub fn connect(&self, login: Login, from: SocketAddr) -> Result<DirectConnection, Closed> {
+    pub fn connect(&self, login: Login, from: SocketAddr) -> Result<DirectConnection, ConnectionClosed> {
         let client = Client::open(Arc::clone(&self.shared), Arc::clone(&self.listener), login, from)?;
         Ok(DirectConnection(Arc::new(client)))
     }
@@ -67,7 +67,7 @@ impl DirectConnection {
     ///
     /// # Errors
     /// The node would close a socket, so drop the connection. The request may have had its effect.
-    pub async fn answer(&self, request: Bytes) -> Result<Option<Bytes>, Closed> {
+    pub async fn answer(&self, request: Bytes) -> Result<Option<Bytes>, ConnectionClosed> {
         self.check_confirmed()?;
         let (_, reply) = Box::pin(apis::begin(&self.0, request, Admission::Free)).await?;
         let reply = reply.await;
@@ -80,7 +80,7 @@ impl DirectConnection {
     }
 
     /// A node that is cut off answers no Kafka client.
-    fn check_confirmed(&self) -> Result<(), Broken> {
-        if self.0.broker().is_cut_off() { Err(Broken::CutOff) } else { Ok(()) }
+    fn check_confirmed(&self) -> Result<(), CloseReason> {
+        if self.0.broker().is_cut_off() { Err(CloseReason::CutOff) } else { Ok(()) }
     }
 }

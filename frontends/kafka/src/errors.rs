@@ -13,11 +13,11 @@ use tidelog_messages::protocol::{self, ErrorReply, Retry};
 use tidelog_broker::{BrokerError, ProposeError, TransactionRefusal};
 
 /// Why a request is refused.
-pub(super) type Refused = (ErrorCode, String);
+pub(super) type Refusal = (ErrorCode, String);
 
 /// The newer codes of transactions that the version of a request has.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Knows {
+pub(super) struct KnownCodes {
     /// [`ErrorCode::PRODUCER_FENCED`]
     pub(super) fenced: bool,
     /// [`ErrorCode::TRANSACTION_ABORTABLE`]
@@ -26,7 +26,7 @@ pub(super) struct Knows {
 
 /// The code for a request to the coordinator of a transactional id. All these requests can be repeated, so an unknown
 /// outcome gets a code after which clients retry.
-pub(super) const fn of_coordinator(error: &BrokerError, knows: Knows) -> ErrorCode {
+pub(super) const fn of_coordinator(error: &BrokerError, knows: KnownCodes) -> ErrorCode {
     use {ProposeError as P, TransactionRefusal as T};
     match error {
         BrokerError::Transaction(T::Ending | T::Held | T::NeedsProducerId) => {
@@ -49,7 +49,11 @@ pub(super) const fn of_coordinator(error: &BrokerError, knows: Knows) -> ErrorCo
 }
 
 /// The code for a refusal of a transaction. After the code `retry`, clients repeat the request.
-pub(super) const fn of_transaction(refusal: TransactionRefusal, knows: Knows, retry: ErrorCode) -> ErrorCode {
+pub(super) const fn of_transaction(
+    refusal: TransactionRefusal,
+    knows: KnownCodes,
+    retry: ErrorCode,
+) -> ErrorCode {
     use TransactionRefusal as T;
     match refusal {
         T::UnknownProducer => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
@@ -108,7 +112,7 @@ pub(super) fn of_change(error: &BrokerError) -> ErrorCode {
 }
 
 /// The code and the message for a change that the leader of the meta group did not confirm.
-pub(super) fn of_reply(reply: ErrorReply) -> Refused {
+pub(super) fn of_reply(reply: ErrorReply) -> Refusal {
     let code = match (reply.code, reply.retry) {
         (_, Retry::MayHaveCommitted) => ErrorCode::REQUEST_TIMED_OUT,
         (protocol::ErrorCode::DiskFull, _) => ErrorCode::KAFKA_STORAGE_ERROR,
@@ -121,16 +125,16 @@ pub(super) fn of_reply(reply: ErrorReply) -> Refused {
 }
 
 /// The code and the message for a change of topics, or for a request about the whole cluster that was not begun.
-pub(super) fn of_cluster(error: &BrokerError) -> Refused {
+pub(super) fn of_cluster(error: &BrokerError) -> Refusal {
     (of_change(error), error.to_string())
 }
 
 /// The two fields in which a response has a result.
-pub(super) fn fields(result: Result<(), Refused>) -> (ErrorCode, Option<String>) {
+pub(super) fn fields(result: Result<(), Refusal>) -> (ErrorCode, Option<String>) {
     result.map_or_else(|(code, message)| (code, Some(message)), |()| (ErrorCode::NONE, None))
 }
 
-/// A response of this type that has only the code and the message of a [`Refused`].
+/// A response of this type that has only the code and the message of a [`Refusal`].
 macro_rules! refusal {
     ($response:ident, $refused:expr) => {{
         let (error_code, message) = $refused;
@@ -140,7 +144,7 @@ macro_rules! refusal {
 pub(super) use refusal;
 
 /// The code and the message for settings that cannot be read or changed.
-pub(super) fn of_settings(error: &BrokerError) -> Refused {
+pub(super) fn of_settings(error: &BrokerError) -> Refusal {
     match error {
         BrokerError::InvalidRequest { .. } => (ErrorCode::INVALID_CONFIG, error.to_string()),
         error => of_cluster(error),
@@ -163,7 +167,7 @@ pub(super) fn of_queue(error: &BrokerError) -> ErrorCode {
 }
 
 /// The code and the message for a request to the coordinator of a share group. All these requests can be repeated.
-pub(super) fn of_share_group(error: &BrokerError) -> Refused {
+pub(super) fn of_share_group(error: &BrokerError) -> Refusal {
     let code = match error {
         BrokerError::Forwarded(ErrorReply { code: protocol::ErrorCode::InvalidRequest, .. }) => {
             ErrorCode::INVALID_REQUEST
@@ -171,7 +175,7 @@ pub(super) fn of_share_group(error: &BrokerError) -> Refused {
         BrokerError::Forwarded(_) | BrokerError::NotSubscribed { .. } => {
             ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
         }
-        error => of_coordinator(error, Knows::default()),
+        error => of_coordinator(error, KnownCodes::default()),
     };
     (code, error.to_string())
 }
@@ -245,7 +249,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         },
         BrokerError::Transaction(refusal) => of_transaction(
             *refusal,
-            Knows { fenced: false, abortable: false },
+            KnownCodes { fenced: false, abortable: false },
             ErrorCode::NOT_ENOUGH_REPLICAS,
         ),
         BrokerError::InvalidRequest { .. } | BrokerError::Unsafe { .. } => ErrorCode::INVALID_REQUEST,

@@ -17,7 +17,7 @@ use tidelog_messages::kafka::frame_bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use super::connection::{Broken, End};
+use super::connection::{CloseReason, End};
 use super::read_buffer::{KEPT_BYTES_MAX, ReadBuffer};
 use tidelog_server::session::ConnectionLimits;
 use tidelog_server::session::{RequestShare, ResponseBudget};
@@ -59,8 +59,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(super) async fn size(&mut self, bytes_max: usize) -> Result<usize, End> {
         let mut prefix = [0; 4];
         let read = timeout(self.stall, self.read.read_exact(&mut prefix)).await;
-        read.map_err(|_| Broken::StoppedWithin(self.stall))??;
-        Ok(frame_bytes(prefix, bytes_max).map_err(Broken::from)?)
+        read.map_err(|_| CloseReason::StoppedWithin(self.stall))??;
+        Ok(frame_bytes(prefix, bytes_max).map_err(CloseReason::from)?)
     }
 
     /// Returns the first `bytes` of the frame whose size was just read. [`FrameReader::body`] returns them again.
@@ -71,7 +71,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
         self.peeked.resize(bytes, 0);
         let read = timeout(self.stall, self.read.read_exact(&mut self.peeked)).await;
-        read.map_err(|_| Broken::StoppedWithin(self.stall))??;
+        read.map_err(|_| CloseReason::StoppedWithin(self.stall))??;
         Ok(&self.peeked)
     }
 
@@ -90,7 +90,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             let rest = u64::try_from(bytes - frame.len()).unwrap_or(u64::MAX);
             let mut rest = (&mut self.read).take(rest);
             let read = timeout(self.stall, rest.read_buf(&mut frame)).await;
-            if read.map_err(|_| Broken::StoppedWithin(self.stall))?? == 0 {
+            if read.map_err(|_| CloseReason::StoppedWithin(self.stall))?? == 0 {
                 return Err(End::Gone);
             }
             if let Some(share) = share {
@@ -184,7 +184,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) async fn close(&mut self) -> Result<(), End> {
         self.flush().await?;
         // An error means that it is closed already.
-        drop(timeout(self.limits.stall, self.write.shutdown()).await.map_err(|_| Broken::Stalled)?);
+        drop(timeout(self.limits.stall, self.write.shutdown()).await.map_err(|_| CloseReason::Stalled)?);
         Ok(())
     }
 
@@ -196,7 +196,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
                 match timeout(stall, poll_fn(|context| bytes.poll_write(context, write))).await {
                     Ok(Ok(0) | Err(_)) => return Err(End::Gone),
                     Ok(Ok(_)) => {}
-                    Err(_) => return Err(Broken::Stalled.into()),
+                    Err(_) => return Err(CloseReason::Stalled.into()),
                 }
             }
             // TLS may keep the end of an answer. TCP has nothing to do here.
@@ -206,7 +206,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         match timeout(self.limits.answer_longest(), sent).await {
             Ok(Err(End::Gone)) if self.outlives_client => Ok(()),
             Ok(sent) => sent,
-            Err(_) => Err(Broken::Stalled.into()),
+            Err(_) => Err(CloseReason::Stalled.into()),
         }
     }
 }
@@ -291,7 +291,7 @@ mod tests {
         let mut out = Outbox::new(write, LIMITS);
         out.put(vec![Bytes::from_static(b"an earlier answer")], None).await.unwrap();
         let next = tokio::task::yield_now().map(|()| has_ended = true);
-        assert!(matches!(out.flush_unless_ready(next).await, Err(End::Broken(Broken::Stalled))));
+        assert!(matches!(out.flush_unless_ready(next).await, Err(End::Broken(CloseReason::Stalled))));
         assert!(has_ended);
     }
 }

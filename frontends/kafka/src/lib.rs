@@ -1,7 +1,7 @@
 //! The front-end for Kafka clients: Kafka's protocol over TCP, with or without TLS. Add [`Kafka`] to a server.
 //!
 //! A node may have several listeners, each with its own advertised address and security
-//! ([`tidelog_server::config::ByListener`]). A client gets the addresses of the listener that it uses.
+//! ([`tidelog_server::config::ListenerMap`]). A client gets the addresses of the listener that it uses.
 //!
 //! 1. A connection is a pipeline (`connection`). The node reads requests in order, starts each
 //!    produce request at once, and answers in order, as Kafka does.
@@ -21,7 +21,7 @@
 //! | `throttling` | quotas |
 //! | `errors` | error codes |
 //!
-//! The limits of requests and responses are those of native clients. `docs/applications/kafka.md` lists
+//! The limits of requests and responses are those of native clients. `docs/reference/kafka.md` lists
 //! the served APIs and versions.
 //!
 //! Not here: the encoding of requests and responses ([`tidelog_messages::kafka`]).
@@ -48,7 +48,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use connection::Arrival;
-use tidelog_broker::{AUTO_COPIES, Broker, Hashing};
+use tidelog_broker::{AUTO_COPIES, Broker, PasswordHasher};
 
 use sessions::Sessions;
 use share_sessions::ShareSessions;
@@ -57,9 +57,9 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use tidelog_server::config::{ByListener, ListenerName, Security};
+use tidelog_server::config::{ListenerMap, ListenerName, Security};
 use tidelog_server::session::{Clients, LoginLimiter, LoginPermit};
-use tidelog_server::{Capacity, FrontEnd, Host, Later, Lines, Ports, STOP_WITHIN, ServerError};
+use tidelog_server::{BoxedFuture, Capacity, FrontEnd, Host, Lines, Ports, STOP_WITHIN, ServerError};
 
 /// Pause while no connection can be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -78,13 +78,13 @@ pub struct Kafka;
 
 impl FrontEnd for Kafka {
     const NAME: &'static str = "Kafka";
-    type Sockets = ByListener<TcpListener>;
+    type Sockets = ListenerMap<TcpListener>;
 
     fn bind(&self, ports: &mut Ports) -> Result<Self::Sockets, ServerError> {
         ports.kafka()
     }
 
-    fn serve(&self, sockets: Self::Sockets, host: Host) -> io::Result<Later<()>> {
+    fn serve(&self, sockets: Self::Sockets, host: Host) -> io::Result<BoxedFuture<()>> {
         let sockets = sockets.0.into_iter().map(|(name, socket)| KafkaSocket {
             security: host.configuration.kafka_security(&name),
             tls: host.kafka_credentials.clone(),
@@ -168,7 +168,7 @@ struct Listener {
 
 /// The state that all connections share.
 #[derive(Debug)]
-struct Shared {
+struct FrontEndState {
     clients: Arc<Clients>,
     /// It reads no record, and changes nothing.
     observer: Arc<Broker>,
@@ -182,7 +182,7 @@ struct Shared {
     login_limiter: Arc<LoginLimiter>,
     /// Places for clients that wait for one of those. They have no place among the connections yet.
     queue: Arc<LoginLimiter>,
-    hashing: Hashing,
+    hashing: PasswordHasher,
     sessions: Sessions,
     share_sessions: ShareSessions,
     /// Lines about broken connections.
@@ -191,7 +191,7 @@ struct Shared {
     denials: Lines,
 }
 
-impl Shared {
+impl FrontEndState {
     fn new(clients: Arc<Clients>, settings: KafkaSettings) -> Self {
         let broker = Arc::clone(clients.observer());
         let logins = clients.limits().connections.div_ceil(2).min(broker.limits().memory.logins());
@@ -215,7 +215,7 @@ impl Shared {
 /// The running front-end for Kafka clients.
 #[derive(Debug)]
 pub(crate) struct KafkaFrontEnd {
-    shared: Arc<Shared>,
+    shared: Arc<FrontEndState>,
     accepting: JoinSet<()>,
 }
 
@@ -241,7 +241,7 @@ impl KafkaFrontEnd {
     /// Starts to serve `clients` on `sockets`.
     fn start(clients: Arc<Clients>, sockets: Vec<KafkaSocket>, settings: KafkaSettings) -> io::Result<Self> {
         let opened: Vec<_> = sockets.into_iter().map(KafkaSocket::open).collect::<io::Result<_>>()?;
-        let shared = Arc::new(Shared::new(clients, settings));
+        let shared = Arc::new(FrontEndState::new(clients, settings));
         let mut accepting = JoinSet::new();
         for (listener, address, socket) in opened {
             accepting.spawn(accept(socket, address, listener, Arc::clone(&shared)));
@@ -280,7 +280,7 @@ async fn accept(
     mut socket: tokio::net::TcpListener,
     address: SocketAddr,
     listener: Arc<Listener>,
-    shared: Arc<Shared>,
+    shared: Arc<FrontEndState>,
 ) {
     let mut finishing = shared.finishing.subscribe();
     // Clients double their pause after each failed connection. So they would return late to a restarted node.
@@ -316,7 +316,7 @@ enum Pause {
 async fn accept_until_pause(
     socket: &tokio::net::TcpListener,
     listener: &Arc<Listener>,
-    shared: &Arc<Shared>,
+    shared: &Arc<FrontEndState>,
     connections: &mut JoinSet<()>,
 ) -> Pause {
     loop {
@@ -347,7 +347,7 @@ async fn admit(
     stream: tokio::net::TcpStream,
     from: SocketAddr,
     listener: Arc<Listener>,
-    shared: Arc<Shared>,
+    shared: Arc<FrontEndState>,
 ) {
     let broker = Arc::clone(&shared.observer);
     let Some((_place, entering)) = take_places(&listener, from, &shared).await else {
@@ -369,7 +369,7 @@ async fn admit(
 async fn take_places(
     listener: &Listener,
     from: SocketAddr,
-    shared: &Shared,
+    shared: &FrontEndState,
 ) -> Option<(OwnedSemaphorePermit, Option<LoginPermit>)> {
     if listener.security == Security::Plaintext {
         return Some((shared.clients.accept()?, None));

@@ -31,7 +31,7 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_broker::{Broker, Hashing, LoginKeys, Random as _, SystemRandom, Users};
+use tidelog_broker::{Broker, LoginKeys, PasswordHasher, Random as _, SystemRandom, Users};
 use tidelog_messages::kafka::{
     ApiVersionsRequest, ErrorCode, Request, RequestHeader, Response, SaslAuthenticateRequest,
     SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse, Secret, decode_header,
@@ -44,9 +44,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout_at};
 
 use super::apis;
-use super::connection::{Arrival, Broken, End};
+use super::connection::{Arrival, CloseReason, End};
 use super::frames::{FrameReader, Outbox};
-pub(super) use bearer::{Intercepted, TokenSession};
+pub(super) use bearer::{Interception, TokenSession};
 use mechanism::Mechanism;
 use scram::{Challenge, ClientFirst};
 
@@ -70,14 +70,14 @@ pub(super) struct User {
 
 /// How a client has logged in.
 #[derive(Debug)]
-pub(super) enum LoggedIn {
+pub(super) enum CompletedLogin {
     Password(User),
     Token(TokenLogin),
 }
 
 /// Why a client is not logged in. The client learns only the reason about a token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Denied {
+pub(super) enum LoginDenial {
     #[error("its certificate is not accepted: {0}")]
     Certificate(String),
     #[error("it asked for another SASL mechanism than the listener offers")]
@@ -117,7 +117,7 @@ enum Envelope {
 
 /// What follows a message of the client.
 #[derive(Debug)]
-enum Next {
+enum LoginStep {
     /// The node sends `message`, and the client has to answer it.
     Answer { login: Login, message: String },
     /// The client is this user. `message` is the node's last one.
@@ -130,13 +130,13 @@ impl Login {
         &self,
         offered: &[Mechanism],
         request: &SaslHandshakeRequest,
-    ) -> (SaslHandshakeResponse, Result<Self, Denied>) {
+    ) -> (SaslHandshakeResponse, Result<Self, LoginDenial>) {
         let chosen = offered.iter().find(|mechanism| mechanism.name() == request.mechanism);
         let (error_code, login) = match (self, chosen) {
             (Self::Begun, Some(chosen)) => (ErrorCode::NONE, Ok(Self::Chosen(*chosen))),
-            (Self::Begun, None) => (ErrorCode::UNSUPPORTED_SASL_MECHANISM, Err(Denied::Mechanism)),
+            (Self::Begun, None) => (ErrorCode::UNSUPPORTED_SASL_MECHANISM, Err(LoginDenial::Mechanism)),
             (Self::Chosen(_) | Self::Challenged { .. }, _) => {
-                (ErrorCode::ILLEGAL_SASL_STATE, Err(Denied::Malformed))
+                (ErrorCode::ILLEGAL_SASL_STATE, Err(LoginDenial::Malformed))
             }
         };
         let mechanisms = offered.iter().map(|mechanism| mechanism.name().to_owned()).collect();
@@ -161,12 +161,12 @@ impl Login {
     async fn next(
         self,
         users: &Users<'_>,
-        hashing: &Hashing,
+        hashing: &PasswordHasher,
         random: u128,
         message: &[u8],
-    ) -> Result<Next, Denied> {
+    ) -> Result<LoginStep, LoginDenial> {
         let (name, LoginKeys { keys, is_known }, proved) = match self {
-            Self::Begun | Self::Chosen(Mechanism::Bearer) => return Err(Denied::Malformed),
+            Self::Begun | Self::Chosen(Mechanism::Bearer) => return Err(LoginDenial::Malformed),
             Self::Chosen(Mechanism::Plain) => {
                 let (name, password) = plain::parse(message)?;
                 let found = users.find_any(&name);
@@ -179,7 +179,7 @@ impl Login {
                 let found = users.find(&first.user, hash);
                 let (challenge, message) = first.challenge(found.keys, &format!("{random:032x}"));
                 let login = Self::Challenged { user, is_known: found.is_known, challenge };
-                return Ok(Next::Answer { login, message });
+                return Ok(LoginStep::Answer { login, message });
             }
             Self::Challenged { user, is_known, challenge } => {
                 let proved = challenge.check(message)?;
@@ -187,9 +187,9 @@ impl Login {
             }
         };
         match proved {
-            Some(message) if is_known => Ok(Next::LoggedIn { user: User { name, keys }, message }),
-            None if is_known => Err(Denied::WrongPassword { user: name }),
-            Some(_) | None => Err(Denied::UnknownUser),
+            Some(message) if is_known => Ok(LoginStep::LoggedIn { user: User { name, keys }, message }),
+            None if is_known => Err(LoginDenial::WrongPassword { user: name }),
+            Some(_) | None => Err(LoginDenial::UnknownUser),
         }
     }
 }
@@ -200,12 +200,12 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     read: &mut FrameReader<R>,
     out: &mut Outbox<W>,
     software: &mut ApiVersionsRequest,
-) -> Result<LoggedIn, End> {
+) -> Result<CompletedLogin, End> {
     let shared = &arrival.shared;
     let has_provider = shared.observer.access().tokens().is_some();
     let offered = Mechanism::offered(arrival.listener.security, arrival.listener.is_local, has_provider);
     let random = SystemRandom.number()?;
-    let users = shared.observer.access().users().ok_or(Broken::UnknownUsers)?;
+    let users = shared.observer.access().users().ok_or(CloseReason::UnknownUsers)?;
     let mut login = Login::Begun;
     let mut knows_all_users = true;
     let mut expects_bare = false;
@@ -237,7 +237,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                     Ok(login) => send(out, &envelope, &bearer::accepted(login)).await?,
                     Err(denied) => send(out, &envelope, &refused(denied).await).await?,
                 }
-                return judged.map(LoggedIn::Token).map_err(End::Denied);
+                return judged.map(CompletedLogin::Token).map_err(End::Denied);
             }
             (_, Request::SaslAuthenticate(request)) => {
                 let mut next =
@@ -245,23 +245,23 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                 // Clients give up after a denial, and kafkajs also if the connection closes here.
                 if next.is_err() && !knows_all_users {
                     wait_for_users(arrival).await?;
-                    let again = login.refreshed(&users).ok_or(Broken::UnknownUsers)?;
+                    let again = login.refreshed(&users).ok_or(CloseReason::UnknownUsers)?;
                     next = again.next(&users, &shared.hashing, random, &request.auth_bytes.0).await;
                 }
 
                 // The node may know removed users and old passwords.
                 if shared.observer.is_cut_off() {
-                    return Err(Broken::CutOff.into());
+                    return Err(CloseReason::CutOff.into());
                 }
 
                 match next {
-                    Ok(Next::Answer { login: next, message }) => {
+                    Ok(LoginStep::Answer { login: next, message }) => {
                         send(out, &envelope, &accepted(message)).await?;
                         login = next;
                     }
-                    Ok(Next::LoggedIn { user, message }) => {
+                    Ok(LoginStep::LoggedIn { user, message }) => {
                         send(out, &envelope, &accepted(message)).await?;
-                        return Ok(LoggedIn::Password(user));
+                        return Ok(CompletedLogin::Password(user));
                     }
                     Err(denied) => {
                         send(out, &envelope, &refused(&denied).await).await?;
@@ -269,20 +269,20 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                     }
                 }
             }
-            _ => return Err(Broken::BeforeLogin.into()),
+            _ => return Err(CloseReason::BeforeLogin.into()),
         }
     }
-    Err(Broken::LongLogin.into())
+    Err(CloseReason::LongLogin.into())
 }
 
 /// Waits until the node knows the newest users. The client keeps its place no longer than a silent one could.
-async fn wait_for_users(arrival: &Arrival) -> Result<(), Broken> {
+async fn wait_for_users(arrival: &Arrival) -> Result<(), CloseReason> {
     let caught_up = Box::pin(async {
         while !arrival.shared.observer.catch_up_catalogue().await {
             sleep(CATCH_UP_PAUSE).await;
         }
     });
-    timeout_at(arrival.login_until, caught_up).await.map_err(|_| Broken::UnknownUsers)
+    timeout_at(arrival.login_until, caught_up).await.map_err(|_| CloseReason::UnknownUsers)
 }
 
 async fn receive<R: AsyncRead + Unpin>(
@@ -302,12 +302,12 @@ async fn receive<R: AsyncRead + Unpin>(
         return Ok((Envelope::Bare, Request::SaslAuthenticate(request)));
     }
 
-    let header = decode_header(&frame).map_err(Broken::from)?;
+    let header = decode_header(&frame).map_err(CloseReason::from)?;
     // Before the decoder sees the request.
     if !apis::BEFORE_LOGIN.contains(&header.api) {
-        return Err(Broken::BeforeLogin.into());
+        return Err(CloseReason::BeforeLogin.into());
     }
-    Ok((Envelope::Request(header), decode_request(frame).map_err(Broken::from)?))
+    Ok((Envelope::Request(header), decode_request(frame).map_err(CloseReason::from)?))
 }
 
 async fn send<W: AsyncWrite + Unpin>(
@@ -336,9 +336,9 @@ fn accepted(message: String) -> Response {
 }
 
 /// Pauses, and returns the answer to a failed login.
-async fn refused(denied: &Denied) -> Response {
+async fn refused(denied: &LoginDenial) -> Response {
     sleep(DENIAL_PAUSE).await;
-    let reason = if let Denied::Token(reason) = denied { reason.as_str() } else { DENIAL };
+    let reason = if let LoginDenial::Token(reason) = denied { reason.as_str() } else { DENIAL };
     Response::SaslAuthenticate(SaslAuthenticateResponse {
         error_code: ErrorCode::SASL_AUTHENTICATION_FAILED,
         error_message: Some(reason.to_owned()),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::sleep;
 
-use super::Shared;
+use super::FrontEndState;
 
 /// Pause between two looks at the confirmation. It is short, because the node calls itself ready once it is confirmed.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -21,7 +21,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const BACKLOG: u32 = 1024;
 
 /// Closes `socket`, which listens at `address`. Returns a new one once the node is no longer cut off.
-pub(super) async fn while_cut_off(socket: TcpListener, address: SocketAddr, shared: &Shared) -> TcpListener {
+pub(super) async fn while_cut_off(
+    socket: TcpListener,
+    address: SocketAddr,
+    shared: &FrontEndState,
+) -> TcpListener {
     drop(socket);
     loop {
         let mut reserved = reserve(address);

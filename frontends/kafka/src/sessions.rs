@@ -74,7 +74,7 @@ pub(super) struct Session {
     version: i16,
     /// A request with another one begins a new session, because idle partitions may have records for it.
     isolation: Isolation,
-    partitions: BTreeMap<Topic, BTreeMap<i32, Cached>>,
+    partitions: BTreeMap<Topic, BTreeMap<i32, CachedPartition>>,
     /// The partitions to read. `watch` has the others.
     active: BTreeSet<Key>,
     pub(super) watch: LogWatch<Key>,
@@ -91,7 +91,7 @@ enum Kind {
 }
 
 #[derive(Debug, Default)]
-struct Cached {
+struct CachedPartition {
     asked: FetchPartition,
     /// The ends at the last read, unless it has failed.
     ends: Option<Ends>,

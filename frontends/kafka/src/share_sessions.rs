@@ -8,14 +8,15 @@
 //! Its client then names all its partitions again. It would not notice if only the failed ones were dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tidelog_broker::{Broker, BrokerError, Budget, Principal, Share, Worker};
 use tidelog_messages::kafka::ErrorCode;
 use tidelog_wire::ids::ChannelUuid;
 use tidelog_wire::lengths::wide;
 
-use super::errors::Refused;
+use super::errors::Refusal;
 
 /// The epochs that open and close a session.
 pub(super) const OPEN: i32 = 0;
@@ -60,7 +61,7 @@ impl ShareSessions {
     }
 
     fn find(&self, key: &Key) -> Option<Arc<ShareSession>> {
-        lock(&self.table).get(key)?.upgrade()
+        self.table.lock().get(key)?.upgrade()
     }
 
     /// Opens the session of a member, without partitions.
@@ -76,7 +77,7 @@ impl ShareSessions {
         let state =
             State { epoch: Some(OPEN + 1), partitions: BTreeSet::new(), share: self.budget.share(principal) };
         if let Some(known) = self.find(&key) {
-            *lock(&known.state) = state;
+            *known.state.lock() = state;
             return Ok(known);
         }
 
@@ -86,7 +87,7 @@ impl ShareSessions {
             table: Arc::clone(&self.table),
             state: Mutex::new(state),
         });
-        lock(&self.table).insert(key, Arc::downgrade(&session));
+        self.table.lock().insert(key, Arc::downgrade(&session));
         Ok(session)
     }
 
@@ -97,7 +98,7 @@ impl ShareSessions {
         group: &str,
         member: &str,
         epoch: i32,
-    ) -> Result<Arc<ShareSession>, Refused> {
+    ) -> Result<Arc<ShareSession>, Refusal> {
         let unknown = || {
             (
                 ErrorCode::SHARE_SESSION_NOT_FOUND,
@@ -108,7 +109,7 @@ impl ShareSessions {
         let session = self
             .find(&(broker.limited_client().cloned(), group.to_owned(), member.to_owned()))
             .ok_or_else(unknown)?;
-        let mut state = lock(&session.state);
+        let mut state = session.state.lock();
         let expected = state.epoch.ok_or_else(unknown)?;
         if epoch != expected && epoch != CLOSE {
             let message = format!("session epoch {epoch}, expected {expected}: open the session again");
@@ -127,8 +128,8 @@ impl ShareSession {
         &self,
         added: impl Iterator<Item = (ChannelUuid, i32)>,
         forgotten: impl Iterator<Item = (ChannelUuid, i32)>,
-    ) -> Result<(), Refused> {
-        let mut state = lock(&self.state);
+    ) -> Result<(), Refusal> {
+        let mut state = self.state.lock();
         state.partitions.extend(added);
         forgotten.for_each(|partition| _ = state.partitions.remove(&partition));
 
@@ -144,12 +145,12 @@ impl ShareSession {
 
     /// All its partitions, in order.
     pub(super) fn partitions(&self) -> Vec<(ChannelUuid, i32)> {
-        lock(&self.state).partitions.iter().copied().collect()
+        self.state.lock().partitions.iter().copied().collect()
     }
 
     /// Makes the member open the session again. It keeps its locks.
     pub(super) fn close(&self) {
-        lock(&self.state).close();
+        self.state.lock().close();
     }
 }
 
@@ -163,13 +164,9 @@ impl State {
 
 impl Drop for ShareSession {
     fn drop(&mut self) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if table.get(&self.key).is_some_and(|known| known.strong_count() == 0) {
             table.remove(&self.key);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

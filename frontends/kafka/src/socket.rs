@@ -4,9 +4,9 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::ReadHalf;
@@ -24,28 +24,28 @@ impl Socket for ReadHalf<'_> {
 }
 
 /// A stream on top of TCP. References to it are its halves. One task has both, so the lock is always free.
-pub(super) struct Layered<S> {
+pub(super) struct LayeredSocket<S> {
     stream: Mutex<S>,
     tcp: fn(&S) -> &TcpStream,
 }
 
-impl<S> Layered<S> {
+impl<S> LayeredSocket<S> {
     pub(super) const fn new(stream: S, tcp: fn(&S) -> &TcpStream) -> Self {
         Self { stream: Mutex::new(stream), tcp }
     }
 
     fn stream(&self) -> MutexGuard<'_, S> {
-        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stream.lock()
     }
 }
 
-impl<S: AsyncRead + Unpin + Send> Socket for &Layered<S> {
+impl<S: AsyncRead + Unpin + Send> Socket for &LayeredSocket<S> {
     fn is_reset(&self) -> bool {
         (self.tcp)(&self.stream()).peer_addr().is_err()
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for &Layered<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for &LayeredSocket<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -55,7 +55,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for &Layered<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for &Layered<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for &LayeredSocket<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut *self.stream()).poll_write(context, bytes)
     }

@@ -18,13 +18,13 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use tidelog_broker::{Admitted, Meter};
+use tidelog_broker::{Meter, QuotaPermit};
 use tidelog_messages::kafka::{ApiKey, Batches, FetchRequest, ShareFetchRequest};
 use tidelog_messages::quotas::CLIENT_ID_BYTES_MAX;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::connection::{Broken, End};
+use super::connection::{CloseReason, End};
 use super::frames::FrameReader;
 use super::socket::Socket;
 
@@ -67,7 +67,7 @@ pub(super) enum Admission {
     /// It has no quota.
     Free,
     /// It may begin.
-    Admitted(Admitted),
+    Admitted(QuotaPermit),
     /// It has `acks=0` and cannot wait any longer, so it begins above its quota.
     Released,
     /// It is a fetch that has not got its turn in time, and must read nothing.
@@ -136,7 +136,7 @@ impl Throttle {
                 meter.admit_timed_produce(Some(&client_id), bytes, client_timeout, backlog),
             )
             .await;
-            let admitted = turn.map_err(|_| Broken::OverQuota(hold_max))?;
+            let admitted = turn.map_err(|_| CloseReason::OverQuota(hold_max))?;
             let waited = arrived.elapsed();
 
             self.held = self.held.saturating_add(waited);

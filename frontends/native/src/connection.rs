@@ -35,11 +35,11 @@ use tokio::time::timeout;
 use super::login::{self, Refusal as LoginRefusal};
 use super::stream::{self, FrameReader, StreamEnd};
 use super::{
-    CLOSE_CERTIFICATE, CLOSE_LOGIN, CLOSE_MOVED, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED, Shared,
-    WRITER_WINDOW_STREAMS, window,
+    CLOSE_CERTIFICATE, CLOSE_LOGIN, CLOSE_MOVED, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, CLOSE_STALLED,
+    FrontEndState, WRITER_WINDOW_STREAMS, window,
 };
 use tidelog_broker::{ListedConnection, Principal};
-use tidelog_server::session::{Authority, Ended, Login, Revocation, Session};
+use tidelog_server::session::{Authority, Login, Revocation, Session, SessionEnd};
 
 /// Longest TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ pub(super) struct Peer {
     pub(super) connection: Connection,
     /// The address that the handshake has proven.
     from: SocketAddr,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<FrontEndState>,
     /// That of the holder of the client's certificate, or of its user.
     pub(super) session: Session,
     /// Unanswered requests.
@@ -66,7 +66,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    fn new(connection: Connection, from: SocketAddr, session: Session, shared: Arc<Shared>) -> Self {
+    fn new(connection: Connection, from: SocketAddr, session: Session, shared: Arc<FrontEndState>) -> Self {
         Self {
             connection,
             from,
@@ -108,7 +108,7 @@ impl Peer {
 }
 
 /// Serves a connection until it closes.
-pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
+pub(super) async fn serve(incoming: Incoming, shared: Arc<FrontEndState>) {
     let from = incoming.remote_address();
     let connection = match timeout(HANDSHAKE_MAX, incoming).await {
         Ok(Ok(connection)) => connection,
@@ -163,15 +163,15 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         // First, so that a revoked client gets no welcome.
         biased;
         ended = peer.session.ended() => match ended {
-            Ended::Revoked(error @ (Revocation::UserChanged | Revocation::TokenExpired)) => {
+            SessionEnd::Revoked(error @ (Revocation::UserChanged | Revocation::TokenExpired)) => {
                 close(&connection, CLOSE_LOGIN, &error.to_string());
             }
-            Ended::Revoked(error @ Revocation::Certificate(_)) => {
+            SessionEnd::Revoked(error @ Revocation::Certificate(_)) => {
                 counts.connections_refused.inc();
                 peer.session.broker().access().log_certificate_refused(&error.to_string());
                 close(&connection, CLOSE_CERTIFICATE, &error.to_string());
             }
-            Ended::Stalled(error) => {
+            SessionEnd::Stalled(error) => {
                 counts.connections_broken.inc();
                 tracing::info!(%from, %holder, %error, "a native connection is stalled and is closed");
                 close(&connection, CLOSE_STALLED, &error.to_string());
@@ -187,7 +187,7 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
 }
 
 /// The login of a client that has presented a certificate.
-fn certified(connection: &Connection, shared: &Shared) -> Result<Login, LoginRefusal> {
+fn certified(connection: &Connection, shared: &FrontEndState) -> Result<Login, LoginRefusal> {
     let refused = |error: tidelog_tls::TlsError| LoginRefusal(CLOSE_PROTOCOL, error.to_string());
     let holder = match tidelog_tls::peer_holder(connection, shared.credentials.cluster()).map_err(refused)? {
         Holder::Client(name) => Some(Principal::Client(name)),

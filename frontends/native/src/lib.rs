@@ -44,7 +44,7 @@ use tokio::task::JoinHandle;
 
 use tidelog_broker::Broker;
 use tidelog_server::session::{Clients, LoginLimiter};
-use tidelog_server::{Capacity, FrontEnd, Host, Later, Ports, STOP_WITHIN, ServerError};
+use tidelog_server::{BoxedFuture, Capacity, FrontEnd, Host, Ports, STOP_WITHIN, ServerError};
 
 /// Longest time without traffic before a connection is closed.
 const IDLE_MS: u32 = 2_000;
@@ -90,7 +90,7 @@ impl FrontEnd for Native {
         ports.native()
     }
 
-    fn serve(&self, socket: UdpSocket, host: Host) -> io::Result<Later<()>> {
+    fn serve(&self, socket: UdpSocket, host: Host) -> io::Result<BoxedFuture<()>> {
         let mut running = NativeFrontEnd::start(Arc::clone(&host.clients), socket, &host.credentials)?;
         Ok(Box::pin(async move {
             tokio::select! {
@@ -113,7 +113,7 @@ impl FrontEnd for Native {
 
 /// The state that all connections share.
 #[derive(Debug)]
-struct Shared {
+struct FrontEndState {
     clients: Arc<Clients>,
     credentials: Credentials,
     /// Places for clients without a certificate that have not logged in yet.
@@ -129,7 +129,7 @@ struct Shared {
 /// The running native front-end.
 struct NativeFrontEnd {
     endpoint: Endpoint,
-    shared: Arc<Shared>,
+    shared: Arc<FrontEndState>,
     accepting: JoinHandle<()>,
 }
 
@@ -137,7 +137,7 @@ impl NativeFrontEnd {
     /// Starts to serve `clients` on `socket`, with the certificate in `credentials`.
     fn start(clients: Arc<Clients>, socket: UdpSocket, credentials: &Credentials) -> io::Result<Self> {
         let endpoint = open(socket, credentials, window(clients.observer(), 1))?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(FrontEndState {
             logins: LoginLimiter::new(clients.limits().connections.div_ceil(LOGINS_SHARE)),
             clients,
             credentials: credentials.clone(),
@@ -205,7 +205,7 @@ fn transport(stream_window: VarInt) -> TransportConfig {
 }
 
 /// Accepts connections until the endpoint is closed.
-async fn accept(endpoint: Endpoint, shared: Arc<Shared>) {
+async fn accept(endpoint: Endpoint, shared: Arc<FrontEndState>) {
     while let Some(incoming) = endpoint.accept().await {
         let scarce = shared.clients.free_places() < shared.clients.limits().connections / 2;
         if scarce && incoming.may_retry() {

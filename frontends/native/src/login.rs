@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::connection::Greeting;
 use super::stream::StreamEnd;
-use super::{CLOSE_LOGIN, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, Shared};
+use super::{CLOSE_LOGIN, CLOSE_NOT_GREETED, CLOSE_PROTOCOL, FrontEndState};
 
 /// The code and the text with which the node closes the connection of a client that has not logged in.
 pub(super) struct Refusal(pub(super) VarInt, pub(super) String);
@@ -35,7 +35,7 @@ impl From<ProtocolError> for Refusal {
 pub(super) async fn log_in(
     connection: &Connection,
     from: IpAddr,
-    shared: &Shared,
+    shared: &FrontEndState,
 ) -> Result<(Login, Greeting), Refusal> {
     let _place = shared.logins.enter(from).ok_or_else(|| Refusal::for_now(&SessionError::TooManyLogins))?;
     let within = shared.clients.limits().hello;
@@ -57,7 +57,7 @@ async fn receive(connection: &Connection) -> Result<Option<(Greeting, LoginProof
     }
 }
 
-async fn check(proof: LoginProof, from: IpAddr, shared: &Shared) -> Result<Login, Refusal> {
+async fn check(proof: LoginProof, from: IpAddr, shared: &FrontEndState) -> Result<Login, Refusal> {
     let clients = &shared.clients;
     match proof {
         LoginProof::Password { user, password } => match clients.log_in(&user, &password, from).await {

@@ -14,7 +14,7 @@ use tidelog_messages::protocol::{
 use tidelog_wire::ids::NodeId;
 
 use super::connection::Peer;
-use tidelog_broker::{Broker, BrokerError, Fetched};
+use tidelog_broker::{Broker, BrokerError, FetchedBatches};
 use tidelog_server::session::ResponseBudget;
 
 /// An answer, and the payload behind it.
@@ -100,7 +100,14 @@ async fn echo(broker: &Broker, through: Option<NodeId>, payload: Bytes) -> Reply
 async fn fetch(peer: &Arc<Peer>, request: &FetchRequest) -> (Reply, Option<ResponseBudget>) {
     let mut budget = peer.session.response_memory();
     match super::throttling::fetch(peer, request, &mut budget).await {
-        Ok(Fetched { last_stable_offset, high_watermark, log_start, next_offset, compacted_to, batches }) => {
+        Ok(FetchedBatches {
+            last_stable_offset,
+            high_watermark,
+            log_start,
+            next_offset,
+            compacted_to,
+            batches,
+        }) => {
             let answer =
                 Answer::Fetched { high_watermark, last_stable_offset, log_start, next_offset, compacted_to };
             (Reply { answer: Ok(answer), payload: batches }, Some(budget))

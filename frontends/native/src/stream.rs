@@ -16,7 +16,7 @@
 mod tests;
 
 use std::pin::pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -182,7 +182,7 @@ struct Answers {
     connection: Connection,
     stall: Duration,
     longest: Duration,
-    ready: std::sync::Mutex<Vec<Response>>,
+    ready: parking_lot::Mutex<Vec<Response>>,
     send: Mutex<SendStream>,
 }
 
@@ -192,13 +192,23 @@ struct Response {
     chunks: Vec<Bytes>,
     /// When its last byte must be written. Earlier responses take their part of the time.
     deadline: Instant,
-    _request: UnderWay,
+    _request: PendingRequest,
 }
 
 impl Answers {
     /// Writes a complete response, or leaves that to the task of an earlier one. If the client has
     /// disconnected, the reader of the stream notices.
-    async fn put(&self, request: UnderWay, correlation: u64, reply: Reply, budget: Option<ResponseBudget>) {
+    async fn put(
+        &self,
+        request: PendingRequest,
+        correlation: u64,
+        mut reply: Reply,
+        budget: Option<ResponseBudget>,
+    ) {
+        if let Err(error) = &mut reply.answer {
+            error.message = request.peer.session.broker().with_channel_names(&error.message);
+        }
+
         let Some(mut chunks) = encoded(correlation, reply) else { return };
         // QUIC keeps the chunks until the client has acknowledged them, and drops them in order.
         drop(budget.and_then(|budget| budget.attach_to(&mut chunks)));
@@ -238,8 +248,8 @@ impl Answers {
         ready.len() == 1
     }
 
-    fn ready(&self) -> std::sync::MutexGuard<'_, Vec<Response>> {
-        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
+    fn ready(&self) -> parking_lot::MutexGuard<'_, Vec<Response>> {
+        self.ready.lock()
     }
 
     /// Writes one response after the earlier ones. Fails if the client reads no byte for too long.
@@ -284,13 +294,13 @@ fn encoded(correlation: u64, reply: Reply) -> Option<Vec<Bytes>> {
 
 /// An unanswered request. It holds its part of the connection's limits, and a stop waits for it.
 #[derive(Debug)]
-struct UnderWay {
+struct PendingRequest {
     peer: Arc<Peer>,
     _slot: OwnedSemaphorePermit,
     _share: Option<RequestShare>,
 }
 
-impl UnderWay {
+impl PendingRequest {
     fn new(peer: &Arc<Peer>, slot: OwnedSemaphorePermit, share: Option<RequestShare>) -> Self {
         peer.count_under_way(|requests| requests + 1);
         Self { peer: Arc::clone(peer), _slot: slot, _share: share }
@@ -302,7 +312,7 @@ impl UnderWay {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
         self.peer.count_under_way(|requests| requests.saturating_sub(1));
     }
@@ -344,7 +354,7 @@ pub(super) async fn serve(peer: Arc<Peer>, send: SendStream, mut reader: FrameRe
         connection: peer.connection.clone(),
         stall: peer.shared.clients.limits().stall,
         longest: peer.shared.clients.limits().answer_longest(),
-        ready: std::sync::Mutex::default(),
+        ready: parking_lot::Mutex::default(),
         send: Mutex::new(send),
     });
 
@@ -430,7 +440,7 @@ async fn take(
 
     // The semaphore is never closed.
     let slot = Arc::clone(&peer.requests).acquire_owned().await.map_err(|_| StreamEnd::Gone)?;
-    let under_way = UnderWay::new(peer, slot, share);
+    let under_way = PendingRequest::new(peer, slot, share);
     let counts = peer.shared.clients.observer().counts();
     counts.requests.inc();
 

@@ -35,7 +35,7 @@ const LIMITS: ConnectionLimits = ConnectionLimits {
     answer_bytes_per_second_min: 1 << 10,
 };
 
-struct Served {
+struct TestServer {
     front_end: NativeFrontEnd,
     address: SocketAddr,
     authority: Authority,
@@ -48,11 +48,11 @@ fn credentials(authority: &Authority, pair: &tidelog_tls::PemPair) -> Credential
     Credentials::parse(&file(authority.cert_pem()), &file(&pair.cert), &file(&pair.key)).unwrap()
 }
 
-async fn serve() -> Served {
+async fn serve() -> TestServer {
     serve_with(LIMITS).await
 }
 
-async fn serve_with(limits: ConnectionLimits) -> Served {
+async fn serve_with(limits: ConnectionLimits) -> TestServer {
     let broker_limits = Limits {
         memory: tidelog_broker::MemoryLimit::FULL,
         batch_bytes: 64 << 10,
@@ -75,7 +75,7 @@ async fn serve_with(limits: ConnectionLimits) -> Served {
     let clients = Clients::new(&broker, Native::NAME, limits, RequestMemory::new(&broker, limits.bytes));
     let address = socket.local_addr().unwrap();
     let front_end = NativeFrontEnd::start(clients, socket, &own).unwrap();
-    Served { front_end, address, authority, broker, _node: node }
+    TestServer { front_end, address, authority, broker, _node: node }
 }
 
 /// A minimal client that only knows the frames of the protocol.
@@ -85,7 +85,7 @@ struct Client {
 }
 
 impl Client {
-    async fn connect(served: &Served) -> Self {
+    async fn connect(served: &TestServer) -> Self {
         let own = credentials(&served.authority, &served.authority.issue_client("test").unwrap());
         let config = tidelog_tls::client_config(&own, Protocol::Native).unwrap();
         Self::connect_with(served.address, config).await.unwrap()

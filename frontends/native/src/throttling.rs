@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
-use tidelog_broker::{Admitted, Broker, BrokerError, Fetched};
-use tidelog_messages::protocol::{Answer, ErrorReply, FetchRequest, OffsetSpec, Request, TakeRequest, Taken};
+use tidelog_broker::{Broker, BrokerError, FetchedBatches, QuotaPermit};
+use tidelog_messages::protocol::{
+    Answer, ErrorReply, FetchRequest, OffsetSpec, Request, TakeRequest, TakeResult,
+};
 use tokio::time::{Instant, timeout};
 
 use super::connection::Peer;
@@ -23,7 +25,7 @@ use tidelog_server::session::ResponseBudget;
 const HOLD_MAX: Duration = Duration::from_secs(2);
 
 /// Waits until the quota allows a payload of `bytes`. `None` if it has no quota.
-pub(super) async fn admit_payload(peer: &Peer, bytes: usize) -> Result<Option<Admitted>, StreamEnd> {
+pub(super) async fn admit_payload(peer: &Peer, bytes: usize) -> Result<Option<QuotaPermit>, StreamEnd> {
     if bytes == 0 || !peer.session.meter().has_quotas() {
         return Ok(None);
     }
@@ -49,7 +51,7 @@ pub(super) async fn fetch(
     peer: &Peer,
     request: &FetchRequest,
     budget: &mut ResponseBudget,
-) -> Result<Fetched, BrokerError> {
+) -> Result<FetchedBatches, BrokerError> {
     if peer.session.meter().has_quotas() {
         // On the heap, so that fetches without a quota stay small.
         Box::pin(metered(peer, request, budget)).await
@@ -62,7 +64,7 @@ async fn metered(
     peer: &Peer,
     request: &FetchRequest,
     budget: &mut ResponseBudget,
-) -> Result<Fetched, BrokerError> {
+) -> Result<FetchedBatches, BrokerError> {
     let broker = peer.session.broker();
     let meter = peer.session.meter();
     let arrived = Instant::now();
@@ -93,7 +95,7 @@ pub(super) async fn take(
     peer: &Peer,
     mut request: TakeRequest,
     budget: &mut ResponseBudget,
-) -> Result<(Taken, Vec<Bytes>), BrokerError> {
+) -> Result<(TakeResult, Vec<Bytes>), BrokerError> {
     let broker = peer.session.broker();
     let meter = peer.session.meter();
     let mut admitted = None;
@@ -119,7 +121,7 @@ pub(super) async fn take(
     taken
 }
 
-async fn without_batches(broker: &Broker, request: &FetchRequest) -> Result<Fetched, BrokerError> {
+async fn without_batches(broker: &Broker, request: &FetchRequest) -> Result<FetchedBatches, BrokerError> {
     let FetchRequest { log, offset, any_replica, .. } = *request;
     let log_start = broker.records().offset_at(log, OffsetSpec::Earliest, any_replica).await?;
     // In this order, the first is never above the second.
@@ -127,5 +129,12 @@ async fn without_batches(broker: &Broker, request: &FetchRequest) -> Result<Fetc
     let high_watermark = broker.records().offset_at(log, OffsetSpec::Latest, any_replica).await?;
     let compacted_to = broker.records().compacted_to(log)?;
     let batches = Vec::new();
-    Ok(Fetched { high_watermark, last_stable_offset, log_start, next_offset: offset, compacted_to, batches })
+    Ok(FetchedBatches {
+        high_watermark,
+        last_stable_offset,
+        log_start,
+        next_offset: offset,
+        compacted_to,
+        batches,
+    })
 }

@@ -37,7 +37,7 @@ use std::path::{Path, PathBuf};
 use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::NodeId;
 
-pub use crate::listeners::{ByListener, ListenerName, Security};
+pub use crate::listeners::{ListenerMap, ListenerName, Security};
 pub(crate) use check::Endpoints;
 pub use error::{ConfigError, Origin};
 pub(crate) use keys::{CONNECTIONS_MAX, Key};

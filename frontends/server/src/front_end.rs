@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_broker::Later;
+use tidelog_broker::BoxedFuture;
 use tidelog_tls::{Credentials, HostCredentials};
 use tokio::sync::watch;
 
@@ -44,7 +44,7 @@ pub trait FrontEnd: Send + Sync + 'static {
     ///
     /// # Errors
     /// An error ends the start of the node.
-    fn serve(&self, sockets: Self::Sockets, host: Host) -> io::Result<Later<()>>;
+    fn serve(&self, sockets: Self::Sockets, host: Host) -> io::Result<BoxedFuture<()>>;
 
     /// Most connections at a time.
     #[must_use]
@@ -60,23 +60,23 @@ pub trait FrontEnd: Send + Sync + 'static {
 }
 
 /// A front-end whose sockets are open.
-pub(crate) struct Bound {
+pub(crate) struct BoundFrontEnd {
     pub(crate) name: &'static str,
     pub(crate) serves_during_recovery: bool,
     pub(crate) connections_max: fn(&Capacity) -> usize,
     pub(crate) answer_bytes_max: fn(&Capacity) -> usize,
-    pub(crate) serve: Box<dyn FnOnce(Host) -> io::Result<Later<()>> + Send>,
+    pub(crate) serve: Box<dyn FnOnce(Host) -> io::Result<BoxedFuture<()>> + Send>,
 }
 
 /// A front-end of any type.
-pub(crate) type Binder = Box<dyn Fn(&mut Ports) -> Result<Bound, ServerError> + Send + Sync>;
+pub(crate) type Binder = Box<dyn Fn(&mut Ports) -> Result<BoundFrontEnd, ServerError> + Send + Sync>;
 
 pub(crate) fn binder<F: FrontEnd>(front_end: F) -> Binder {
     let front_end = Arc::new(front_end);
     Box::new(move |ports| {
         let sockets = catching(F::NAME, || front_end.bind(ports))??;
         let front_end = Arc::clone(&front_end);
-        Ok(Bound {
+        Ok(BoundFrontEnd {
             name: F::NAME,
             serves_during_recovery: F::SERVES_DURING_RECOVERY,
             connections_max: F::connections_max,
@@ -111,23 +111,23 @@ pub struct Host {
     /// The certificate in `admin.tls_cert`.
     pub admin_credentials: Option<HostCredentials>,
     /// Logs browsers in at the OIDC provider, if `oidc.client_id` is set.
-    pub sign_on: Current<Arc<tidelog_oidc::Console>>,
+    pub sign_on: LiveValue<Arc<tidelog_oidc::Console>>,
     /// The URL of the archive. A cluster setting may have replaced the one in `configuration`.
-    pub archive_url: Current<String>,
+    pub archive_url: LiveValue<String>,
     pub(crate) stop: StopSignals,
 }
 
 /// A value that the cluster settings can replace or remove while the node runs. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Current<T>(watch::Sender<Option<T>>);
+pub struct LiveValue<T>(watch::Sender<Option<T>>);
 
-impl<T> Default for Current<T> {
+impl<T> Default for LiveValue<T> {
     fn default() -> Self {
         Self(watch::Sender::new(None))
     }
 }
 
-impl<T: Clone> Current<T> {
+impl<T: Clone> LiveValue<T> {
     /// Begins with `value`.
     #[must_use]
     pub fn new(value: Option<T>) -> Self {

@@ -42,7 +42,7 @@ mod server;
 pub mod session;
 pub mod tokens;
 
-pub use front_end::{Current, FrontEnd, Host, STOP_WITHIN, StopDelay};
+pub use front_end::{FrontEnd, Host, LiveValue, STOP_WITHIN, StopDelay};
 pub use lines::Lines;
 pub use server::builder::Builder;
 pub use server::capacity::Capacity;
@@ -52,7 +52,7 @@ pub use server::handle::{Phase, Server};
 pub use server::ports::{Addresses, Ports};
 pub use server::sources::SourceFiles;
 pub use session::{Connection, Session, SessionError};
-pub use tidelog_broker::{AppendedRecords, ChannelAppend, Later, NewRecord};
+pub use tidelog_broker::{AppendedRecords, BoxedFuture, ChannelAppend, NewRecord};
 /// The types in the requests of [`typed`], and in their answers.
 pub use tidelog_messages as messages;
 pub use tidelog_messages::protocol::{FoundRecord, Search, SearchPage, SearchPosition, SearchStart, typed};

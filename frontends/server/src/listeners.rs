@@ -29,9 +29,9 @@ pub struct ListenerName(String);
 
 /// A value for each listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ByListener<T>(pub BTreeMap<ListenerName, T>);
+pub struct ListenerMap<T>(pub BTreeMap<ListenerName, T>);
 
-impl<T> Deref for ByListener<T> {
+impl<T> Deref for ListenerMap<T> {
     type Target = BTreeMap<ListenerName, T>;
 
     fn deref(&self) -> &Self::Target {
@@ -39,18 +39,18 @@ impl<T> Deref for ByListener<T> {
     }
 }
 
-impl<T> ByListener<T> {
+impl<T> ListenerMap<T> {
     /// The same listeners with other values, or the first error.
-    pub(crate) fn try_map<U, E>(&self, value: impl Fn(&T) -> Result<U, E>) -> Result<ByListener<U>, E> {
+    pub(crate) fn try_map<U, E>(&self, value: impl Fn(&T) -> Result<U, E>) -> Result<ListenerMap<U>, E> {
         self.iter()
             .map(|(name, own)| Ok((name.clone(), value(own)?)))
             .collect::<Result<_, E>>()
-            .map(ByListener)
+            .map(ListenerMap)
     }
 
     /// The same listeners with other values.
-    pub(crate) fn map<U>(&self, mut value: impl FnMut(&ListenerName, &T) -> U) -> ByListener<U> {
-        ByListener(self.iter().map(|(name, own)| (name.clone(), value(name, own))).collect())
+    pub(crate) fn map<U>(&self, mut value: impl FnMut(&ListenerName, &T) -> U) -> ListenerMap<U> {
+        ListenerMap(self.iter().map(|(name, own)| (name.clone(), value(name, own))).collect())
     }
 
     /// Parses the format above. `value` parses one value. `None` if a value or a name is invalid, or if
@@ -86,7 +86,7 @@ fn parse_name(text: &str) -> Option<ListenerName> {
     is_name.then(|| ListenerName(text.to_owned()))
 }
 
-impl<T: FromStr> FromStr for ByListener<T> {
+impl<T: FromStr> FromStr for ListenerMap<T> {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -94,13 +94,13 @@ impl<T: FromStr> FromStr for ByListener<T> {
     }
 }
 
-impl<T: fmt::Display> fmt::Display for ByListener<T> {
+impl<T: fmt::Display> fmt::Display for ListenerMap<T> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.show_with(T::to_string))
     }
 }
 
-impl<T: fmt::Display> serde::Serialize for ByListener<T> {
+impl<T: fmt::Display> serde::Serialize for ListenerMap<T> {
     fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.collect_str(self)
     }
@@ -152,7 +152,7 @@ mod tests {
 
     use super::*;
 
-    fn parse(text: &str) -> Option<ByListener<SocketAddr>> {
+    fn parse(text: &str) -> Option<ListenerMap<SocketAddr>> {
         text.parse().ok()
     }
 

@@ -33,17 +33,18 @@ mod seldom;
 mod thread_shares;
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use tidelog_broker::{
     AppendedRecords, Broker, ChannelAppend, LockedJob, Meter, Principal, QueueGateway, Share,
 };
 use tidelog_messages::protocol::{ChannelOptions, ErrorCode, NewChannel, TypedRequest, typed};
 
-pub use budget::{ConnectionRequests, RequestShare, ResponseBudget, Stalled};
+pub use budget::{ConnectionRequests, RequestShare, ResponseBudget, StallReason};
 pub use clients::{Clients, ConnectionLimits, RequestMemory};
 pub use connection::Connection;
 pub use connections::ShareInUse;
@@ -80,13 +81,13 @@ pub struct Session {
 
 /// Why a session is over. The front-end must close its connection.
 #[derive(Debug, thiserror::Error)]
-pub enum Ended {
+pub enum SessionEnd {
     /// The client can no longer prove who it is.
     #[error(transparent)]
     Revoked(Revocation),
     /// The client holds memory of the node without progress.
     #[error(transparent)]
-    Stalled(Stalled),
+    Stalled(StallReason),
 }
 
 /// Calls that apply every rule.
@@ -98,7 +99,8 @@ impl Session {
     pub async fn append(&self, append: ChannelAppend<'_>) -> Result<AppendedRecords, SessionError> {
         self.check_confirmed()?;
         let revoked = self.revoked().map(SessionError::Revoked);
-        self.threads.run(pin!(self.broker.append_records_unless(append, revoked))).await
+        let appended = self.threads.run(pin!(self.broker.append_records_unless(append, revoked))).await;
+        appended.map_err(|error| self.with_channel_names(error))
     }
 
     /// Creates a channel with the defaults of the cluster, unless it exists.
@@ -121,7 +123,8 @@ impl Session {
         self.check_confirmed()?;
         self.check_login()?;
         let is_read = !request.request().has_side_effects();
-        let content = self.threads.run(Box::pin(self.broker.ask(request)).as_mut()).await?;
+        let answer = self.threads.run(Box::pin(self.broker.ask(request)).as_mut()).await;
+        let content = answer.map_err(|reply| self.with_channel_names(reply.into()))?;
         if is_read {
             self.check_login()?;
         }
@@ -177,11 +180,11 @@ impl Session {
     }
 
     /// Completes when the connection of this session must be closed. Only one task may wait for that.
-    pub async fn ended(&self) -> Ended {
+    pub async fn ended(&self) -> SessionEnd {
         tokio::select! {
             biased;
-            revocation = self.revoked() => Ended::Revoked(revocation),
-            stalled = self.stalled() => Ended::Stalled(stalled),
+            revocation = self.revoked() => SessionEnd::Revoked(revocation),
+            stalled = self.stalled() => SessionEnd::Stalled(stalled),
         }
     }
 
@@ -201,7 +204,7 @@ impl Session {
     }
 
     /// Completes when a request or an answer holds memory of the node without progress. Only one task may wait for that.
-    pub async fn stalled(&self) -> Stalled {
+    pub async fn stalled(&self) -> StallReason {
         let limits = self.clients.limits();
         tokio::select! {
             stalled = self.requests.stalled(limits.stall) => stalled,
@@ -241,11 +244,19 @@ impl Session {
         };
         self.check_login()?;
         self.check_confirmed()?;
-        result
+        result.map_err(|error| self.with_channel_names(error))
+    }
+
+    /// Adds the names of the channels that the client may see to an error of the broker.
+    fn with_channel_names(&self, mut error: SessionError) -> SessionError {
+        if let SessionError::Broker(reply) = &mut error {
+            reply.message = self.broker.with_channel_names(&reply.message);
+        }
+        error
     }
 
     fn replace_prepared(&self, budget: Option<ResponseBudget>) -> Option<ResponseBudget> {
-        std::mem::replace(&mut self.prepared.lock().unwrap_or_else(PoisonError::into_inner), budget)
+        std::mem::replace(&mut self.prepared.lock(), budget)
     }
 }
 

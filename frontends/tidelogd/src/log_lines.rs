@@ -13,8 +13,9 @@
 //! Not here: format and level of the lines (`crate::logs`).
 
 use std::io::{self, ErrorKind, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Size of the queue: some thousand lines.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
@@ -68,9 +69,7 @@ impl LogLines {
     /// written.
     pub(crate) fn flush(&self) -> bool {
         let waiting = |state: &mut State| state.writing || !state.queue.is_empty();
-        let waited = self.changed.wait_timeout_while(self.state(), FLUSH_MAX, waiting);
-        let (_state, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-        !timeout.timed_out()
+        !self.changed.wait_while_for(&mut self.state(), waiting, FLUSH_MAX).timed_out()
     }
 
     /// Writes lines to `out` until the process exits. After a successful write it calls `tell_lost`
@@ -99,15 +98,14 @@ impl LogLines {
 
     /// Waits until the queue has a line, and takes all lines.
     fn take(&self) -> Vec<u8> {
-        let waited = self.changed.wait_while(self.state(), |state| state.queue.is_empty());
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
+        self.changed.wait_while(&mut state, |state| state.queue.is_empty());
         state.writing = true;
         std::mem::take(&mut state.queue)
     }
 
-    /// A panic of another thread cannot leave the state inconsistent, so a poisoned lock is fine.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

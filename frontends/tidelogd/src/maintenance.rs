@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use tidelog_http::InMaintenance;
+use tidelog_http::MaintenanceNotice;
 use tidelog_server::ServerError;
 use tidelog_server::config::Settings;
 use tokio::net::TcpListener;
@@ -15,7 +15,7 @@ use crate::signals::{Signal, Signals};
 /// Returns after SIGTERM or SIGINT.
 pub(crate) async fn wait(settings: &Settings) -> Result<(), ServerError> {
     let mut signals = Signals::listen()?;
-    let reason = InMaintenance { node: settings.node, data_dir: settings.data_dir.clone() };
+    let reason = MaintenanceNotice { node: settings.node, data_dir: settings.data_dir.clone() };
     if let Some(address) = settings.listen_metrics {
         tokio::spawn(reason.clone().serve(listen(address).await?));
     }

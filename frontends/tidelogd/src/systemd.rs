@@ -50,7 +50,7 @@ enum Message {
     "E2291 cannot write to the socket in NOTIFY_SOCKET: {0}; systemd may end this node after a timeout: allow AF_UNIX \
      in the unit, or unset the variable"
 )]
-struct Unheard(std::io::Error);
+struct NotifyError(std::io::Error);
 
 /// Begins to report the phases of the node. Without systemd it does nothing. Needs a tokio runtime.
 #[expect(clippy::disallowed_methods, reason = "systemd passes its socket in this variable")]
@@ -77,7 +77,7 @@ fn write(mut queued: mpsc::Receiver<Message>) {
             Message::Status(text) => NotifyState::Status(text),
         };
 
-        let failure = sd_notify::notify(false, &[state]).err().map(Unheard);
+        let failure = sd_notify::notify(false, &[state]).err().map(NotifyError);
         if let Some(failure) = failure.as_ref().filter(|_| !has_failed) {
             tracing::warn!("{failure}");
         }

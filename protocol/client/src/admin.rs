@@ -76,7 +76,7 @@ impl Admin<'_> {
                 Ok(CreatedChannel { generation, uuid }) => return Ok((generation, uuid)),
                 Err(reply) => reply,
             };
-            let what = request.request().name().to_owned();
+            let what = request.request().description().to_owned();
 
             match reply.retry {
                 // The previous channel of this name is still being deleted.
@@ -202,7 +202,7 @@ impl Admin<'_> {
         payload: Bytes,
     ) -> Result<Option<u64>, ClientError> {
         let request = Request::Echo { through };
-        let what = request.name().to_owned();
+        let what = request.description().to_owned();
         let sent = payload.clone();
         match self.client.cluster.call(node, Lane::Produce, &request, payload, self.client.deadline()).await {
             Ok(AnswerFrame { answer: Ok(Answer::Echoed { peer_ns }), payload, .. }) if payload == sent => {

@@ -15,7 +15,7 @@ use tidelog_messages::protocol::{Answer, Condition, ErrorCode, ErrorReply, Reque
 use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORDS_MAX};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 use tokio::time::Instant;
 
 use crate::client::{Call, Client, log_of};
@@ -131,7 +131,7 @@ impl Appender {
                     "record {number} names partition {other}, expected {own_partition}"
                 ));
             }
-            if record.push_to(&mut builder, clock::now())? == Pushed::Full {
+            if record.push_to(&mut builder, clock::now())? == PushOutcome::Full {
                 return no_batch(format!(
                     "record {number} exceeds {BATCH_BYTES_CAP} bytes or {RECORDS_MAX} records"
                 ));

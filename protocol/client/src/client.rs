@@ -86,7 +86,7 @@ impl Call<'_> {
     /// The final error of the call, given its last `error` and whether the outcome of an attempt is unknown.
     pub(crate) fn failure(&self, error: ClientError, is_uncertain: bool) -> ClientError {
         if is_uncertain && self.request.has_side_effects() && !error.may_have_committed() {
-            let what = self.request.name().to_owned();
+            let what = self.request.description().to_owned();
             let last = error.reason();
             return ClientError::MayHaveCommitted { what, last };
         }
@@ -96,7 +96,7 @@ impl Call<'_> {
 
 /// State of the retry loop of one call.
 #[derive(Default)]
-struct Tries {
+struct RetryState {
     /// Leader from the last error.
     hint: Option<NodeId>,
     /// Number of leader hints so far.
@@ -331,7 +331,7 @@ impl Client {
         &self,
         call: &Call<'_>,
     ) -> (Result<(NodeId, AnswerFrame), ClientError>, bool) {
-        let mut tries = Tries::default();
+        let mut tries = RetryState::default();
         let answered = self.attempts(call, &mut tries).await;
         (answered, tries.uncertain)
     }
@@ -339,9 +339,9 @@ impl Client {
     async fn attempts(
         &self,
         call: &Call<'_>,
-        tries: &mut Tries,
+        tries: &mut RetryState,
     ) -> Result<(NodeId, AnswerFrame), ClientError> {
-        let what = call.request.name();
+        let what = call.request.description();
         let mut last = "no node is known to lead".to_owned();
         for attempt in 0_usize.. {
             if attempt > 0 && Instant::now() >= call.deadline {
@@ -388,9 +388,9 @@ impl Client {
         call: &Call<'_>,
         node: NodeId,
         reply: ErrorReply,
-        tries: &mut Tries,
+        tries: &mut RetryState,
     ) -> Result<Duration, ClientError> {
-        let what = call.request.name().to_owned();
+        let what = call.request.description().to_owned();
         let retry_pause = self.cluster.options.retry_pause;
         if is_behind(&call.target, &reply.code) {
             let since = *tries.behind_since.get_or_insert_with(Instant::now);

@@ -15,10 +15,11 @@
 //!   until they have elected a new leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidelog_messages::protocol::{
     Answer, AnswerFrame, ChannelInfo, MetadataInfo, NodeInfo, PartitionInfo, Request,
 };
@@ -421,7 +422,7 @@ impl Cluster {
             // The node answered, but the client cannot decode the answer.
             Ok(Err(LinkError::Protocol { node, source })) if request.has_side_effects() => {
                 link.close("does not speak the protocol");
-                let what = request.name().to_owned();
+                let what = request.description().to_owned();
                 let last = format!("node {node}: {source}");
                 Err(CallError::Fatal(Box::new(ClientError::MayHaveCommitted { what, last })))
             }
@@ -462,7 +463,7 @@ impl Cluster {
     pub(crate) async fn link(&self, node: NodeId, deadline: Instant) -> Result<Arc<Link>, CallError> {
         let not_sent = |reason: String| CallError::NotSent { reason };
         let slot = {
-            let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut links = self.links.lock();
             links.entry(node).or_default().clone()
         };
         let late = |_| not_sent(self.silence(node, "did not answer in time"));
@@ -539,8 +540,8 @@ impl Cluster {
         is_replaced
     }
 
-    fn view(&self) -> std::sync::MutexGuard<'_, View> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    fn view(&self) -> parking_lot::MutexGuard<'_, View> {
+        self.view.lock()
     }
 }
 

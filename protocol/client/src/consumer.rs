@@ -93,13 +93,13 @@ pub struct Consumer {
     info: Option<Fetched>,
 }
 
-type Answered = Result<(NodeId, AnswerFrame), ClientError>;
+type FetchResult = Result<(NodeId, AnswerFrame), ClientError>;
 
 /// A fetch in the background. Dropping it cancels the fetch.
 #[derive(Debug)]
 struct Prefetch {
     from: Offset,
-    task: JoinHandle<Answered>,
+    task: JoinHandle<FetchResult>,
 }
 
 impl Drop for Prefetch {
@@ -152,6 +152,12 @@ impl Consumer {
     #[must_use]
     pub const fn position(&self) -> Offset {
         self.next
+    }
+
+    /// The name of the channel.
+    #[must_use]
+    pub fn channel(&self) -> &str {
+        &self.channel
     }
 
     /// The log of the partition.
@@ -209,14 +215,24 @@ impl Consumer {
         let Ok(Answer::Fetched { high_watermark, last_stable_offset, log_start, next_offset, compacted_to }) =
             answered.answer
         else {
-            let unexpected =
-                UnexpectedAnswer { node: Some(node), what: "Fetch", outcome: Outcome::NotCommitted };
+            let unexpected = UnexpectedAnswer {
+                node: Some(node),
+                what: "the request to fetch records",
+                outcome: Outcome::NotCommitted,
+            };
             return Err(ClientError::UnexpectedAnswer(unexpected));
         };
 
         let end = if self.options.uncommitted { high_watermark } else { last_stable_offset };
-        let (batches, next) =
-            check_batches(answered.payload, self.log, self.next, log_start, compacted_to, node)?;
+        let (batches, next) = check_batches(
+            answered.payload,
+            &self.channel,
+            self.log,
+            self.next,
+            log_start,
+            compacted_to,
+            node,
+        )?;
         if batches.is_empty() && next_offset <= compacted_to {
             // Compaction has removed all records up to there.
             self.next = self.next.max(next_offset);
@@ -233,7 +249,7 @@ impl Consumer {
 
     /// Waits for the background fetch, or starts a new one. The fetch continues if the caller is
     /// cancelled.
-    async fn await_fetch(&mut self) -> Answered {
+    async fn await_fetch(&mut self) -> FetchResult {
         let prefetch = match self.prefetch.take_if(|prefetch| prefetch.from == self.next) {
             Some(prefetch) => prefetch,
             None => self.fetch(self.next),
@@ -262,7 +278,10 @@ impl Consumer {
                     bytes += read_bytes;
                 }
                 Err(_) if !records.is_empty() => break,
-                Err(source) => return Err(ClientError::BadRecords { log: self.log, offset: base, source }),
+                Err(source) => {
+                    let channel = self.channel.clone();
+                    return Err(ClientError::BadRecords { channel, log: self.log, offset: base, source });
+                }
             }
 
             self.next = last.map_or(self.next, |last| last.plus(1));
@@ -301,7 +320,7 @@ impl Consumer {
     }
 }
 
-async fn fetch_at(client: &Client, target: Target, request: &FetchRequest) -> Answered {
+async fn fetch_at(client: &Client, target: Target, request: &FetchRequest) -> FetchResult {
     let wait = Duration::from_millis(request.max_wait_ms.into());
     let call = Call {
         target,
@@ -322,7 +341,7 @@ async fn fetch_from_other_replica(
     channel: &str,
     request: FetchRequest,
     error: ClientError,
-) -> Answered {
+) -> FetchResult {
     let ClientError::Refused { node: damaged, reply, .. } = &error else { return Err(error) };
     if !matches!(reply.code, ErrorCode::DamagedRange { .. }) {
         return Err(error);
@@ -344,6 +363,7 @@ async fn fetch_from_other_replica(
 /// and below `compacted_to` offsets may be missing. Returns the batches and the offset after them.
 fn check_batches(
     mut payload: Bytes,
+    channel: &str,
     log: LogId,
     from: Offset,
     log_start: Offset,
@@ -352,9 +372,17 @@ fn check_batches(
 ) -> Result<(VecDeque<(Offset, AnyBatch)>, Offset), ClientError> {
     let mut batches = VecDeque::new();
     let mut next = from;
-    let bad = |offset| move |source| ClientError::BadBatch { log, offset, node, source };
+    let bad = |offset| {
+        move |source| ClientError::BadBatch { channel: channel.to_owned(), log, offset, node, source }
+    };
     while let Some(batch) = AnyBatch::take_first(&mut payload, BatchLimits::CAP).map_err(bad(next))? {
-        let gap = |found| ClientError::Discontinuity { log, node, expected: next, found };
+        let gap = |found| ClientError::Discontinuity {
+            channel: channel.to_owned(),
+            log,
+            node,
+            expected: next,
+            found,
+        };
         let base = batch.base_offset().ok_or_else(|| gap(Offset(u64::MAX)))?;
         let last = batch.last_offset().ok_or_else(|| gap(base))?;
         // Only the first batch may start before the requested offset, if it contains that offset.
@@ -383,7 +411,7 @@ fn read_batch(batch: &AnyBatch, from: Offset) -> Result<(Vec<Record>, usize), Re
 mod tests {
     use tidelog_wire::batch::Codec;
     use tidelog_wire::ids::{Generation, LeaderEpoch, Partition};
-    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+    use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
     use super::*;
 
@@ -392,7 +420,7 @@ mod tests {
     fn batch_at(base: u64, records: usize) -> Vec<u8> {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         for _ in 0..records {
-            assert_eq!(builder.push(TimestampMs(1), None, Some(b"value"), &[]), Ok(Pushed::Taken));
+            assert_eq!(builder.push(TimestampMs(1), None, Some(b"value"), &[]), Ok(PushOutcome::Taken));
         }
         builder.build(None).unwrap().stamped_bytes(Offset(base), LeaderEpoch(1)).to_vec()
     }
@@ -409,7 +437,7 @@ mod tests {
     ) -> Result<(Vec<u64>, u64), ClientError> {
         let [from, log_start, compacted_to] = [from, log_start, compacted_to].map(Offset);
         let (batches, next) =
-            check_batches(batches.concat().into(), LOG, from, log_start, compacted_to, NodeId(2))?;
+            check_batches(batches.concat().into(), "flights", LOG, from, log_start, compacted_to, NodeId(2))?;
         let records: Vec<_> =
             batches.iter().flat_map(|(_, batch)| read_batch(batch, from).unwrap().0).collect();
         Ok((records.iter().map(|record| record.offset.get()).collect(), next.get()))

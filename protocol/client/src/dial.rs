@@ -18,9 +18,10 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_messages::protocol::{CLOSE_CODE_CERTIFICATE, CLOSE_CODE_LOGIN, LoginProof};
 use tidelog_tls::{
     Credentials, Holder, PemFile, Protocol, Refusal, TlsError, client_config, expect_node, first_success,
@@ -55,7 +56,7 @@ struct Failure {
 /// A running lookup of a host name.
 type Lookup = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 /// The running lookup of one host name, if there is one.
-type Pending = Arc<tokio::sync::Mutex<Option<Lookup>>>;
+type LookupSlot = Arc<tokio::sync::Mutex<Option<Lookup>>>;
 
 /// Opens connections. Clones share their sockets and lookups.
 #[derive(Clone)]
@@ -70,7 +71,7 @@ pub(crate) struct Dialer {
     transport: Arc<quinn::TransportConfig>,
     endpoint_v4: Arc<Mutex<Option<quinn::Endpoint>>>,
     endpoint_v6: Arc<Mutex<Option<quinn::Endpoint>>>,
-    lookups: Arc<Mutex<BTreeMap<String, Pending>>>,
+    lookups: Arc<Mutex<BTreeMap<String, LookupSlot>>>,
     /// When the certificate files were last read.
     loaded: Arc<Mutex<Instant>>,
 }
@@ -197,7 +198,7 @@ impl Dialer {
     /// Uses what the certificate files have now. Keeps the current certificates if the files are not usable.
     async fn reload(&self) {
         {
-            let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut loaded = self.loaded.lock();
             if loaded.elapsed() < RELOAD_INTERVAL {
                 return;
             }
@@ -211,14 +212,14 @@ impl Dialer {
                 if let Ok((quic, cluster)) = load_authorities(&ca).await
                     && cluster == self.cluster
                 {
-                    *self.quic.lock().unwrap_or_else(PoisonError::into_inner) = quic;
+                    *self.quic.lock() = quic;
                 }
             }
         }
     }
 
     fn quic(&self) -> quinn::ClientConfig {
-        let mut quic = self.quic.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut quic = self.quic.lock().clone();
         quic.transport_config(Arc::clone(&self.transport));
         quic
     }
@@ -257,8 +258,8 @@ impl Dialer {
         found
     }
 
-    fn pending(&self, text: &str) -> Pending {
-        let mut lookups = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
+    fn pending(&self, text: &str) -> LookupSlot {
+        let mut lookups = self.lookups.lock();
         lookups.entry(text.to_owned()).or_default().clone()
     }
 
@@ -293,7 +294,7 @@ impl Dialer {
         } else {
             (&self.endpoint_v6, (Ipv6Addr::UNSPECIFIED, 0).into())
         };
-        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = slot.lock();
         if let Some(endpoint) = &*slot {
             return Ok(endpoint.clone());
         }
@@ -311,7 +312,7 @@ impl Dialer {
     pub(crate) async fn close(&self) {
         let mut endpoints = Vec::new();
         for slot in [&self.endpoint_v4, &self.endpoint_v6] {
-            endpoints.extend(slot.lock().unwrap_or_else(PoisonError::into_inner).take());
+            endpoints.extend(slot.lock().take());
         }
         for endpoint in endpoints {
             endpoint.close(0_u32.into(), b"client is done");

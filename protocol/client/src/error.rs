@@ -81,21 +81,25 @@ pub enum ClientError {
     Protocol { node: NodeId, source: ProtocolError },
     /// The batch that the node sent for this offset is damaged.
     #[error(
-        "E3112 log {log}, offset {offset}, from node {node}: {source}; read it from another replica (`--node`)"
+        "E3112 partition {} of channel `{channel}`, offset {offset}, from node {node}: {source}; read it from \
+         another replica (`--node`)",
+        log.partition
     )]
-    BadBatch { log: LogId, offset: Offset, node: NodeId, source: BatchError },
+    BadBatch { channel: String, log: LogId, offset: Offset, node: NodeId, source: BatchError },
     /// The batch at this offset is intact, but its records cannot be read.
     #[error(
-        "E3113 log {log}, offset {offset}: {source}; the producer sent the batch this way: \
-         continue after it"
+        "E3113 partition {} of channel `{channel}`, offset {offset}: {source}; the producer sent the batch this \
+         way: continue after it",
+        log.partition
     )]
-    BadRecords { log: LogId, offset: Offset, source: RecordsError },
+    BadRecords { channel: String, log: LogId, offset: Offset, source: RecordsError },
     /// The offsets of fetched batches have a gap or overlap.
     #[error(
-        "E3114 log {log}, from node {node}: expected offset {expected}, found {found}; nothing \
-         was skipped: read from another replica (`--node`), and run `tidelog status`"
+        "E3114 partition {} of channel `{channel}`, from node {node}: expected offset {expected}, found {found}; \
+         nothing was skipped: read from another replica (`--node`), and run `tidelog status`",
+        log.partition
     )]
-    Discontinuity { log: LogId, node: NodeId, expected: Offset, found: Offset },
+    Discontinuity { channel: String, log: LogId, node: NodeId, expected: Offset, found: Offset },
     /// The record does not fit into a batch. It was not sent.
     #[error("E3115 {0}; it was not sent")]
     Record(#[from] BuildError),

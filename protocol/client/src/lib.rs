@@ -43,7 +43,7 @@ pub use tidelog_messages::protocol::{
     ChannelState, ClusterInfo, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo,
     ConsumerPartitionInfo, CreatedChannel, CursorInfo, ErrorCode, ErrorReply, MemberGroup, MemberNode,
     MetadataInfo, NewChannel, NodeInfo, NodeState, NodeStatus, PartitionInfo, Retry, SettingInfo,
-    VerifiedPart, Want, WantedReplica,
+    VerifiedPart, WantedReplica, WantedRole,
 };
 pub use tidelog_messages::protocol::{
     BalancePlan, BalanceRequest, BalanceSettings, BalanceState, NodeLoad, PlannedMove, ReplicaProgress,

@@ -22,10 +22,11 @@
 //! was sent.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use tidelog_messages::protocol::{
     AnswerFrame, Frame, FrameLimits, Hello, HelloAnswer, LoginProof, ProtocolError, Request, Welcome,
     encode_request,
@@ -36,7 +37,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 mod watch;
 
 use crate::options::ClientOptions;
-use watch::Owed;
+use watch::UnansweredCount;
 
 /// Most unanswered requests on one lane.
 const PENDING_MAX: usize = 4096;
@@ -81,27 +82,27 @@ pub(crate) type FetchPermit = Option<OwnedSemaphorePermit>;
 
 /// A caller that waits for an answer, and its permit. A cancelled caller does not release the
 /// permit, because the node still processes the request.
-struct Waiting {
+struct AnswerWaiter {
     answer: oneshot::Sender<Result<AnswerFrame, LinkError>>,
     _permit: FetchPermit,
 }
 
 /// Receives the answer.
-pub(crate) type Awaited = oneshot::Receiver<Result<AnswerFrame, LinkError>>;
+pub(crate) type AnswerReceiver = oneshot::Receiver<Result<AnswerFrame, LinkError>>;
 
 /// Unanswered requests of one lane.
-struct Pending {
+struct PendingRequests {
     /// `Err` after the connection ended.
-    waiting: Mutex<Result<BTreeMap<u64, Waiting>, LinkError>>,
+    waiting: Mutex<Result<BTreeMap<u64, AnswerWaiter>, LinkError>>,
     /// Received bytes of answers.
     received_bytes: AtomicU64,
-    owed: Arc<Owed>,
+    owed: Arc<UnansweredCount>,
 }
 
 struct LaneState {
     /// `None` during a write. If it is still `None` afterwards, the stream ends in half a frame.
     send: tokio::sync::Mutex<Option<quinn::SendStream>>,
-    pending: Arc<Pending>,
+    pending: Arc<PendingRequests>,
 }
 
 /// A connection to one node, after the greeting.
@@ -157,11 +158,11 @@ impl Link {
             }
         };
 
-        let owed = Arc::new(Owed::default());
+        let owed = Arc::new(UnansweredCount::default());
         let lane = |send, receive, received| {
             let waiting = Mutex::new(Ok(BTreeMap::new()));
             let received_bytes = AtomicU64::new(0);
-            let pending = Arc::new(Pending { waiting, received_bytes, owed: owed.clone() });
+            let pending = Arc::new(PendingRequests { waiting, received_bytes, owed: owed.clone() });
             let reader = Reader { node, connection: connection.clone(), pending: pending.clone() };
             tokio::spawn(reader.run(receive, received));
             LaneState { send: tokio::sync::Mutex::new(Some(send)), pending }
@@ -223,7 +224,7 @@ impl Link {
         request: &Request,
         payload: Bytes,
         permit: FetchPermit,
-    ) -> Result<Awaited, LinkError> {
+    ) -> Result<AnswerReceiver, LinkError> {
         let node = self.node;
         let lane = self.lane(lane);
         let correlation = self.next_correlation.fetch_add(1, Ordering::Relaxed);
@@ -233,7 +234,7 @@ impl Link {
 
         let mut guard = lane.send.lock().await;
         let (answer, awaited) = oneshot::channel();
-        lane.pending.add(correlation, Waiting { answer, _permit: permit }, node)?;
+        lane.pending.add(correlation, AnswerWaiter { answer, _permit: permit }, node)?;
 
         let Some(mut send) = guard.take() else {
             self.close("a request was cancelled while it was sent");
@@ -254,9 +255,9 @@ impl Link {
     }
 }
 
-impl Pending {
-    fn add(&self, correlation: u64, waiting: Waiting, node: NodeId) -> Result<(), LinkError> {
-        let mut guard = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+impl PendingRequests {
+    fn add(&self, correlation: u64, waiting: AnswerWaiter, node: NodeId) -> Result<(), LinkError> {
+        let mut guard = self.waiting.lock();
         let waiters = guard.as_mut().map_err(|lost| lost.clone())?;
         if waiters.len() >= PENDING_MAX {
             return Err(LinkError::Full { node });
@@ -266,20 +267,20 @@ impl Pending {
         Ok(())
     }
 
-    fn take(&self, correlation: u64) -> Option<Waiting> {
-        let mut guard = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+    fn take(&self, correlation: u64) -> Option<AnswerWaiter> {
+        let mut guard = self.waiting.lock();
         let waiting = guard.as_mut().ok()?.remove(&correlation)?;
         self.owed.fewer(1);
         Some(waiting)
     }
 
     fn is_open(&self) -> bool {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).is_ok()
+        self.waiting.lock().is_ok()
     }
 
     /// Fails all waiting requests with `error`, and all later ones with `later`.
     fn end(&self, error: &LinkError, later: LinkError) {
-        let mut guard = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.waiting.lock();
         if let Ok(waiters) = std::mem::replace(&mut *guard, Err(later)) {
             self.owed.fewer(waiters.len());
             for waiter in waiters.into_values() {
@@ -294,7 +295,7 @@ impl Pending {
 struct Reader {
     node: NodeId,
     connection: quinn::Connection,
-    pending: Arc<Pending>,
+    pending: Arc<PendingRequests>,
 }
 
 impl Reader {

@@ -15,16 +15,17 @@
 //! The module `partition` sends and retries the batches.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tidelog_messages::protocol::ChannelInfo;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, Offset, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::murmur2::partition_of;
-use tidelog_wire::records::{BatchBuilder, BuildError, DELIVER_AT, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuildError, DELIVER_AT, PushOutcome};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -91,7 +92,11 @@ impl NewRecord {
     }
 
     /// Adds the record to a batch. It gets the time `now` unless it has one.
-    pub(crate) fn push_to(&self, builder: &mut BatchBuilder, now: TimestampMs) -> Result<Pushed, BuildError> {
+    pub(crate) fn push_to(
+        &self,
+        builder: &mut BatchBuilder,
+        now: TimestampMs,
+    ) -> Result<PushOutcome, BuildError> {
         builder.push(
             self.timestamp.unwrap_or(now),
             self.key.as_deref(),
@@ -171,7 +176,7 @@ impl ProducerSummary {
 }
 
 /// An item on its way from [`Producer::send`] to the task of a partition.
-enum Queued {
+enum QueueItem {
     Record(QueuedRecord),
     /// Answered when all earlier records have succeeded or failed.
     Flush(oneshot::Sender<()>),
@@ -186,7 +191,7 @@ struct QueuedRecord {
 }
 
 /// State that the tasks of a producer share.
-struct Shared {
+struct ProducerState {
     client: Client,
     channel: String,
     options: ProducerOptions,
@@ -208,14 +213,14 @@ struct Progress {
 
 /// The task of one partition, and its queue. The task ends when the queue is dropped and empty.
 struct Outlet {
-    queue: mpsc::Sender<Queued>,
+    queue: mpsc::Sender<QueueItem>,
     task: JoinHandle<()>,
 }
 
 /// By partition. `None` once the producer is closed.
 type Outlets = RwLock<Option<Vec<Outlet>>>;
 
-impl Shared {
+impl ProducerState {
     /// The largest batch that the channel accepts.
     fn accepted_bytes_max(&self) -> usize {
         self.batch_bytes_max.unwrap_or_else(|| self.client.cluster.batch_bytes_max())
@@ -232,31 +237,31 @@ impl Shared {
     }
 
     fn progress(&self) -> RwLockReadGuard<'_, Vec<Progress>> {
-        self.progress.read().unwrap_or_else(PoisonError::into_inner)
+        self.progress.read()
     }
 
     fn summary(&self, index: usize, change: impl FnOnce(&mut PartitionSummary)) {
         if let Some(progress) = self.progress().get(index) {
-            change(&mut progress.summary.lock().unwrap_or_else(PoisonError::into_inner));
+            change(&mut progress.summary.lock());
         }
     }
 
     fn set_under_way(&self, index: usize, since: Option<Instant>) {
         if let Some(progress) = self.progress().get(index) {
-            *progress.under_way.lock().unwrap_or_else(PoisonError::into_inner) = since;
+            *progress.under_way.lock() = since;
         }
     }
 
     fn is_held_up(&self, index: usize) -> bool {
         let all = self.progress();
         let Some(progress) = all.get(index) else { return false };
-        let since = *progress.under_way.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *progress.under_way.lock();
         since.is_some_and(|since| since.elapsed() > HELD_UP)
     }
 
     /// Starts a task for each partition of the channel that has none in `outlets`.
     fn add_partitions(self: &Arc<Self>, outlets: &mut Vec<Outlet>, info: &ChannelInfo) {
-        let mut progress = self.progress.write().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = self.progress.write();
         for (index, partition) in info.partitions.iter().enumerate().skip(outlets.len()) {
             let number = partition.log.partition.get();
             let summary = PartitionSummary { partition: number, ..PartitionSummary::default() };
@@ -274,7 +279,7 @@ impl Shared {
             // After an error, the known partitions are the best guess. Their own requests report it.
             let Ok(info) = self.client.channel(&self.channel).await else { continue };
             let Some(outlets) = outlets.upgrade().filter(|_| info.generation <= generation) else { return };
-            let mut outlets = outlets.write().unwrap_or_else(PoisonError::into_inner);
+            let mut outlets = outlets.write();
             if let Some(outlets) = outlets.as_mut().filter(|_| info.generation == generation) {
                 self.add_partitions(outlets, &info);
             }
@@ -295,7 +300,7 @@ impl Shared {
 /// If you drop the producer, it still sends the queued records. [`Producer::close`] also waits for
 /// them.
 pub struct Producer {
-    shared: Arc<Shared>,
+    shared: Arc<ProducerState>,
     generation: Generation,
     outlets: Arc<Outlets>,
     buffer: Arc<Semaphore>,
@@ -337,7 +342,7 @@ impl Producer {
             });
         }
 
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ProducerState {
             client,
             channel: info.name.clone(),
             batch_bytes_max,
@@ -357,7 +362,7 @@ impl Producer {
     }
 
     fn with_outlets<T>(&self, read: impl FnOnce(&[Outlet]) -> T) -> T {
-        read(self.outlets.read().unwrap_or_else(PoisonError::into_inner).as_deref().unwrap_or_default())
+        read(self.outlets.read().as_deref().unwrap_or_default())
     }
 
     /// Generation of the channel.
@@ -384,7 +389,7 @@ impl Producer {
         // First, so that a cancelled call leaves no record that counts as failed.
         let place = queue.reserve().await.map_err(|_| ClientError::Closed)?;
         let (reporter, delivery) = Reporter::new(Arc::clone(&self.shared.failures));
-        place.send(Queued::Record(QueuedRecord { record, bytes, permit, reporter }));
+        place.send(QueueItem::Record(QueuedRecord { record, bytes, permit, reporter }));
         Ok(delivery)
     }
 
@@ -406,7 +411,7 @@ impl Producer {
     }
 
     /// The queue of the record's partition.
-    fn route(&self, outlets: &[Outlet], record: &NewRecord) -> Result<mpsc::Sender<Queued>, ClientError> {
+    fn route(&self, outlets: &[Outlet], record: &NewRecord) -> Result<mpsc::Sender<QueueItem>, ClientError> {
         let count = u32::try_from(outlets.len()).unwrap_or(u32::MAX);
         let chosen = match (record.partition, &record.key) {
             (Some(partition), _) => partition,
@@ -434,7 +439,7 @@ impl Producer {
         found
     }
 
-    fn queues(&self) -> Vec<mpsc::Sender<Queued>> {
+    fn queues(&self) -> Vec<mpsc::Sender<QueueItem>> {
         self.with_outlets(|outlets| outlets.iter().map(|outlet| outlet.queue.clone()).collect())
     }
 
@@ -449,7 +454,7 @@ impl Producer {
         for queue in queues {
             let (done, end) = oneshot::channel();
             // If the task has ended, the wait below fails.
-            drop(queue.send(Queued::Flush(done)).await);
+            drop(queue.send(QueueItem::Flush(done)).await);
             ends.push(end);
         }
 
@@ -475,7 +480,7 @@ impl Producer {
     /// Returns the statistics so far.
     #[must_use]
     pub fn summary(&self) -> ProducerSummary {
-        let read = |progress: &Progress| *progress.summary.lock().unwrap_or_else(PoisonError::into_inner);
+        let read = |progress: &Progress| *progress.summary.lock();
         ProducerSummary { partitions: self.shared.progress().iter().map(read).collect() }
     }
 
@@ -485,7 +490,7 @@ impl Producer {
     /// # Errors
     /// As [`Producer::flush`].
     pub async fn close(self) -> Result<ProducerSummary, ClientError> {
-        let outlets = self.outlets.write().unwrap_or_else(PoisonError::into_inner).take();
+        let outlets = self.outlets.write().take();
         // Drops all queues first, so that the tasks end at the same time.
         let tasks: Vec<_> = outlets.into_iter().flatten().map(|outlet| outlet.task).collect();
         let mut has_panicked = false;

@@ -45,7 +45,8 @@ impl Client {
     /// Makes the call, and returns the node that answered and its answer.
     pub(crate) async fn answer(&self, call: Call<'_>) -> Result<(NodeId, Answer), ClientError> {
         let (node, answered) = self.call(&call).await?;
-        let refused = |reply| ClientError::Refused { node, what: call.request.name().to_owned(), reply };
+        let refused =
+            |reply| ClientError::Refused { node, what: call.request.description().to_owned(), reply };
         Ok((node, answered.answer.map_err(refused)?))
     }
 }
@@ -65,7 +66,7 @@ pub(crate) fn content_of<T>(
 
 pub(crate) fn unexpected(node: NodeId, request: &Request) -> ClientError {
     let outcome = Outcome::unanswered(request);
-    ClientError::UnexpectedAnswer(UnexpectedAnswer { node: Some(node), what: request.name(), outcome })
+    ClientError::UnexpectedAnswer(UnexpectedAnswer { node: Some(node), what: request.description(), outcome })
 }
 
 impl Cluster for Client {

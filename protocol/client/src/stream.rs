@@ -71,17 +71,17 @@ pub struct ChannelStream {
     /// The offsets that the consumer group is known to have.
     committed: BTreeMap<LogId, Offset>,
     /// The last poll of a consumer, as far as the caller has not got it.
-    buffered: Option<Polled>,
+    buffered: Option<PolledRecords>,
 }
 
 enum Event {
-    Polled(Polled),
+    Polled(PolledRecords),
     Failed(ClientError),
     /// These consumers are of added partitions.
     Added(Vec<Consumer>),
 }
 
-struct Polled {
+struct PolledRecords {
     log: LogId,
     records: std::vec::IntoIter<Record>,
     /// The position of the consumer behind them. Control batches and gaps move it too.
@@ -216,7 +216,7 @@ impl ChannelStream {
 
     /// Takes the next buffered record, and moves the position of its partition.
     fn next_buffered(&mut self) -> Option<ChannelRecord> {
-        let Polled { log, records, position } = self.buffered.as_mut()?;
+        let PolledRecords { log, records, position } = self.buffered.as_mut()?;
         let record = records.next();
         let behind =
             record.as_ref().filter(|_| records.len() > 0).map_or(*position, |record| record.offset.plus(1));
@@ -264,7 +264,7 @@ fn events_of(consumer: Consumer) -> BoxStream<'static, Event> {
         let event = match consumer.poll().await {
             Ok(fetched) => {
                 let records = fetched.records.into_iter();
-                Event::Polled(Polled { log: consumer.log(), records, position: consumer.position() })
+                Event::Polled(PolledRecords { log: consumer.log(), records, position: consumer.position() })
             }
             Err(error) => {
                 if let Some(&ErrorReply { code: ErrorCode::OffsetOutOfRange { asked, start, .. }, .. }) =

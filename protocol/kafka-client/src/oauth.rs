@@ -5,9 +5,9 @@
 //! providers limit how many they issue.
 
 use std::error::Error;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client};
@@ -156,7 +156,7 @@ impl OauthClient {
 
 /// The tokens that are still in use.
 fn tokens() -> MutexGuard<'static, Tokens> {
-    let mut tokens = TOKENS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut tokens = TOKENS.lock();
     tokens.retain(|(.., until)| Instant::now() < *until);
     tokens
 }

@@ -70,8 +70,8 @@ pub use clients::{
     CLIENTS_LISTED_MAX, ChannelReaders, ClientConnection, ClientProtocol, ConnectionFilter, ConnectionList,
     NodeReaders, Reader, ReaderKind,
 };
-pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};
-pub use codec::{AnswerFrame, Forwarded, RequestFrame, encode_answer, encode_request};
+pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, WantedReplica, WantedRole};
+pub use codec::{AnswerFrame, ForwardedRequest, RequestFrame, encode_answer, encode_request};
 pub use consumers::{
     Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
     ConsumerRequest, DELETIONS_PER_REQUEST_MAX, OFFSETS_PER_REQUEST_MAX,
@@ -111,10 +111,11 @@ pub use mirrors::{
 pub use outcome::Outcome;
 pub use preview::{ChangePreview, ChannelPreview, Losses, ProposedChange};
 pub use queues::{
-    AcknowledgeType, Acknowledgement, Acknowledgements, Acquired, DEAD_LETTERS_PER_REQUEST_MAX,
+    AcknowledgeType, Acknowledgement, Acknowledgements, AcquiredRange, DEAD_LETTERS_PER_REQUEST_MAX,
     DeadLetterAction, DeadLetterInfo, FAILURE_MESSAGE_BYTES_MAX, FAILURE_OUTPUT_BYTES_MAX, FailureReport,
     LetterGaps, QUEUE_RECORDS_PER_REQUEST_MAX, QueueAnswer, QueueInfo, QueueRequest, QueueStart, QueueStep,
-    Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, Taken, TakenLog, WORKER_SETTINGS,
+    Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, TakeResult, TakenLog,
+    WORKER_SETTINGS,
 };
 pub use request::{
     CHANNELS_PER_REQUEST_MAX, ChannelOptions, ChannelStart, CopyPurpose, FetchRequest, Isolation, NewChannel,
@@ -122,7 +123,7 @@ pub use request::{
 };
 pub use search::{
     Decoded, FOUND_RECORDS_MAX, FoundRecord, LogBounds, NextTime, RecordFilter, Remainder, Scan, ScanItem,
-    Scanned, Search, SearchAnswer, SearchGap, SearchPage, SearchPosition, SearchRequest, SearchStart,
+    ScanResult, Search, SearchAnswer, SearchGap, SearchPage, SearchPosition, SearchRequest, SearchStart,
     SearchTokenError, UnavailablePartitions,
 };
 pub use settings::{
@@ -138,8 +139,8 @@ pub use typed::TypedRequest;
 pub use usage::{
     ChannelUsage, CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, HeldStart, Holder, LogStarts,
     POSITIONS_PER_REQUEST_MAX, PartitionLag, QueueTotals, QueueUsage, ReadPosition, ReplicaSize,
-    SAMPLE_SECONDS, Sample, StuckCause, StuckQueues, SubscriptionUsage, TREND_SECONDS, Traffic, Unread,
-    UsageAnswer, UsageRequest,
+    SAMPLE_SECONDS, Sample, StuckCause, StuckQueues, SubscriptionUsage, TREND_SECONDS, Traffic,
+    UnreadRecords, UsageAnswer, UsageRequest,
 };
 
 /// The QUIC code with which a node closes a connection because it no longer accepts the client's certificate.

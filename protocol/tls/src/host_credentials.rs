@@ -35,14 +35,14 @@ use crate::credentials::authorities::{Authorities, certificates, id_of};
 use crate::credentials::common_name;
 use crate::{PemFile, Result, TlsError, expiry};
 
-type IsRevoked = dyn Fn(&CertificateDer<'_>) -> bool + Send + Sync;
+type RevocationCheck = dyn Fn(&CertificateDer<'_>) -> bool + Send + Sync;
 
 /// The certificate and key of a server, and the authorities whose users it accepts. All clones share
 /// them.
 #[derive(Clone)]
-pub struct HostCredentials(watch::Sender<Arc<Current>>);
+pub struct HostCredentials(watch::Sender<Arc<CurrentCredentials>>);
 
-struct Current {
+struct CurrentCredentials {
     /// The server's certificate, then those of its authorities.
     chain: Vec<CertificateDer<'static>>,
     client_ca: Option<Authorities>,
@@ -103,10 +103,10 @@ impl HostCredentials {
             finished(begun.with_single_cert(chain.clone(), key_der).map_err(|error| unusable(&error))?);
         let (client_ca, users) = client_ca.map(users_of).transpose()?.unzip();
         let path = cert.path.to_path_buf();
-        Ok(Self(watch::Sender::new(Arc::new(Current { chain, client_ca, path, open, users }))))
+        Ok(Self(watch::Sender::new(Arc::new(CurrentCredentials { chain, client_ca, path, open, users }))))
     }
 
-    fn current(&self) -> Arc<Current> {
+    fn current(&self) -> Arc<CurrentCredentials> {
         Arc::clone(&self.0.borrow())
     }
 
@@ -166,7 +166,7 @@ impl HostCredentials {
     /// Completes once the authority of `user` is no longer trusted. Its connection must then end.
     pub async fn distrusted(&self, user: &PeerCertificate) -> TlsError {
         let is_trusted =
-            |now: &Current| now.client_ca.as_ref().is_some_and(|all| all.contains(user.authority));
+            |now: &CurrentCredentials| now.client_ca.as_ref().is_some_and(|all| all.contains(user.authority));
         // The sender is in `self`, so waiting cannot fail.
         drop(self.0.subscribe().wait_for(|now| !is_trusted(now)).await);
         TlsError::distrusted(user)
@@ -198,7 +198,7 @@ impl HostCredentials {
         // The error of the TLS library does not say which certificate is revoked.
         let revoked = Arc::new(OnceLock::new());
         let noted = Arc::clone(&revoked);
-        let is_revoked: Arc<IsRevoked> = Arc::new(move |cert: &CertificateDer<'_>| {
+        let is_revoked: Arc<RevocationCheck> = Arc::new(move |cert: &CertificateDer<'_>| {
             let Some(id) = id_of(cert).filter(|id| is_revoked(*id)) else { return false };
             let holder = user_holder(&common_name(cert).unwrap_or_default());
             noted.get_or_init(|| TlsError::Revoked { holder, id }.to_string());
@@ -206,7 +206,7 @@ impl HostCredentials {
         });
 
         let config = builder().map_err(|error| HandshakeError::Protocol(error.to_string()))?;
-        let config = config.with_client_cert_verifier(Arc::new(Unrevoked { inner, is_revoked }));
+        let config = config.with_client_cert_verifier(Arc::new(RevocationVerifier { inner, is_revoked }));
         let config = finished(config.with_cert_resolver(Arc::clone(&current.open.cert_resolver)));
         let accepted = TlsAcceptor::from(config).accept(stream).await;
         let stream =
@@ -236,7 +236,7 @@ fn finished(mut config: ServerConfig) -> Arc<ServerConfig> {
     Arc::new(config)
 }
 
-impl Current {
+impl CurrentCredentials {
     fn expires(&self) -> Option<TimestampMs> {
         self.chain.first().and_then(expiry::of)
     }
@@ -265,18 +265,18 @@ fn users_of(file: &PemFile<'_>) -> Result<(Authorities, Arc<dyn ClientCertVerifi
 }
 
 /// Refuses revoked certificates during the handshake. Only then does a client get the alert that names the cause.
-struct Unrevoked {
+struct RevocationVerifier {
     inner: Arc<dyn ClientCertVerifier>,
-    is_revoked: Arc<IsRevoked>,
+    is_revoked: Arc<RevocationCheck>,
 }
 
-impl std::fmt::Debug for Unrevoked {
+impl std::fmt::Debug for RevocationVerifier {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Unrevoked").finish_non_exhaustive()
     }
 }
 
-impl ClientCertVerifier for Unrevoked {
+impl ClientCertVerifier for RevocationVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.inner.root_hint_subjects()
     }

@@ -6,8 +6,9 @@
 //! resumption is disabled, because it would keep old certificates in use.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -30,11 +31,11 @@ impl CertResolver {
     }
 
     pub(crate) fn current(&self) -> Arc<Pair> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 
     pub(crate) fn replace(&self, pair: Arc<Pair>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = pair;
+        *self.0.write() = pair;
     }
 }
 

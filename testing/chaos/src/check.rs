@@ -37,7 +37,7 @@ const NAMES_SHOWN: usize = 3;
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Checked {
+pub(crate) struct CheckReport {
     pub(crate) logs: u64,
     pub(crate) replicas: u64,
     /// Number of records read, over all replicas.
@@ -55,15 +55,15 @@ pub(crate) struct LogReplicas {
 }
 
 /// The end of the log, the deadline, and the checker for one replica.
-struct Reading<'a, 'b> {
+struct ReplicaCheck<'a, 'b> {
     start: Offset,
     end: Offset,
     deadline: Instant,
     checker: &'a mut Checker<'b>,
 }
 
-impl Checked {
-    /// Reads all records of all replicas. Returns the existing logs, for [`Checked::files`].
+impl CheckReport {
+    /// Reads all records of all replicas. Returns the existing logs, for [`CheckReport::files`].
     ///
     /// # Errors
     /// [`ChaosError::Client`](crate::error::ChaosError::Client) if no node returns the list of channels.
@@ -132,7 +132,7 @@ impl Checked {
             self.replicas += 1;
             let named = |what: &str| format!("log {}, replica of node {node}: {what}", kept.log);
             let mut checker = Checker::new(kept.log, ledger).starting_at(start);
-            let mut reading = Reading { start, end, deadline, checker: &mut checker };
+            let mut reading = ReplicaCheck { start, end, deadline, checker: &mut checker };
             if let Err(error) = self.read_replica(client, kept, *node, &mut reading).await {
                 self.violations.push(named(&error.to_string()));
                 continue;
@@ -155,9 +155,9 @@ impl Checked {
         client: &Client,
         kept: &LogReplicas,
         node: NodeId,
-        reading: &mut Reading<'_, '_>,
+        reading: &mut ReplicaCheck<'_, '_>,
     ) -> Result<(), ClientError> {
-        let Reading { start, end, deadline, .. } = *reading;
+        let ReplicaCheck { start, end, deadline, .. } = *reading;
         let mut consumer = consumer_of(client, kept, node, start, deadline).await?;
         while consumer.position() < end {
             let fetched = match consumer.poll().await {
@@ -304,7 +304,7 @@ mod tests {
 
     const LOG: LogId = LogId { generation: Generation(3), partition: Partition(1) };
 
-    fn compare(files: &[(u64, &str, &[u8])]) -> Checked {
+    fn compare(files: &[(u64, &str, &[u8])]) -> CheckReport {
         let folder = tempfile::tempdir().unwrap();
         for (node, name, bytes) in files {
             let path = folder.path().join(format!("{node}/logs/3/1"));
@@ -314,7 +314,7 @@ mod tests {
 
         let nodes = vec![NodeId(0), NodeId(1), NodeId(2)];
         let kept = [LogReplicas { channel: "steady".to_owned(), log: LOG, nodes }];
-        let mut checked = Checked::default();
+        let mut checked = CheckReport::default();
         checked.files(&kept, |node| folder.path().join(node.to_string())).unwrap();
         checked
     }
@@ -350,11 +350,11 @@ mod tests {
         let written = ledger.send(writer);
         ledger.acknowledged(written, LOG, Offset::ZERO);
 
-        let mut checked = Checked::default();
+        let mut checked = CheckReport::default();
         checked.wait_for_generations(&ledger, Instant::now(), async || Ok(Vec::new())).await.unwrap();
         assert!(checked.violations[0].contains("the whole log is lost, with 1"), "{:?}", checked.violations);
         ledger.deleted(LOG.generation);
-        let mut checked = Checked::default();
+        let mut checked = CheckReport::default();
         checked.wait_for_generations(&ledger, Instant::now(), async || Ok(Vec::new())).await.unwrap();
         assert!(checked.violations.is_empty());
     }
@@ -381,7 +381,7 @@ mod tests {
         };
 
         let mut answers = vec![vec![channel], Vec::new()];
-        let mut checked = Checked::default();
+        let mut checked = CheckReport::default();
         let deadline = Instant::now() + CATCH_UP;
         let ask = async || Ok(answers.pop().unwrap());
         assert_eq!(checked.wait_for_generations(&ledger, deadline, ask).await.unwrap().len(), 1);

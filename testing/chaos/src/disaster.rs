@@ -87,7 +87,7 @@ pub(crate) struct Summary {
     events: BTreeMap<&'static str, u64>,
     #[serde(rename = "never_met", serialize_with = "never_met")]
     pairs: Pairs,
-    failed: BTreeMap<u64, Failed>,
+    failed: BTreeMap<u64, FailedHistory>,
 }
 
 fn never_met<S: serde::Serializer>(pairs: &Pairs, out: S) -> Result<S::Ok, S::Error> {
@@ -95,13 +95,13 @@ fn never_met<S: serde::Serializer>(pairs: &Pairs, out: S) -> Result<S::Ok, S::Er
 }
 
 #[derive(Debug, Serialize)]
-struct Failed {
+struct FailedHistory {
     history: Vec<String>,
     violations: String,
     kept: PathBuf,
 }
 
-impl Failed {
+impl FailedHistory {
     fn text(&self, seed: u64) -> String {
         let mut lines = vec![format!("history of seed {seed}:")];
         lines.extend(self.history.iter().cloned());
@@ -157,7 +157,7 @@ impl Summary {
             Err(error) if error.is_finding() => {
                 let violations = error.to_string();
                 eprintln!("seed {seed} FAILED: {}", violations.lines().next().unwrap_or_default());
-                let failure = Failed { history: history.lines, violations, kept: place.dir };
+                let failure = FailedHistory { history: history.lines, violations, kept: place.dir };
                 failure.save(seed)?;
                 self.failed.insert(seed, failure);
                 Ok(())

@@ -93,8 +93,8 @@ impl KeyFile {
     ///
     /// # Errors
     /// [`ChaosError::Broken`] if one has [`MARKER`] or a master key.
-    pub(crate) fn search(&self) -> Result<Searched> {
-        let mut searched = Searched::default();
+    pub(crate) fn search(&self) -> Result<SearchCounts> {
+        let mut searched = SearchCounts::default();
         let mut violations = Vec::new();
         for entry in WalkDir::new(self.path.with_file_name("")).into_iter().flatten() {
             let path = entry.path();
@@ -127,7 +127,7 @@ impl KeyFile {
     }
 
     /// The same, while the nodes have plain records from before `keys enable`.
-    pub(crate) fn search_with_control(&self) -> Result<Searched> {
+    pub(crate) fn search_with_control(&self) -> Result<SearchCounts> {
         let searched = Some(self.search()?).filter(|searched| searched.plain > 0);
         searched.ok_or_else(|| {
             ChaosError::broken("the search misses the records from before `keys enable`".into())
@@ -139,7 +139,7 @@ const ZEROS: &[u8] = &[0; 4096];
 
 /// The result of a search that has found no marker.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Searched {
+pub(crate) struct SearchCounts {
     pub(crate) files: u64,
     /// The files with [`CONTROL`].
     plain: u64,

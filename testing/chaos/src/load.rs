@@ -13,13 +13,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fastrand::Rng;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_client::{Client, ClientError, Delivery, NewChannel, NewRecord, Producer, ProducerOptions};
-use tidelog_tools::ledger::{Ledger, Written};
+use tidelog_tools::ledger::{Ledger, RecordId};
 use tidelog_wire::ids::{Generation, LogId, Partition};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -46,13 +47,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct LoadState {
     client: Client,
     ledger: Mutex<Ledger>,
     recreated: Mutex<u64>,
@@ -88,7 +89,7 @@ impl Load {
         }
 
         let (stop, stopping) = watch::channel(false);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LoadState {
             client,
             ledger: Mutex::default(),
             recreated: Mutex::new(0),
@@ -128,7 +129,7 @@ impl Load {
 
     /// How often the recreated channel was created.
     pub(crate) fn recreated(&self) -> u64 {
-        *self.shared.recreated.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.shared.recreated.lock()
     }
 
     /// The longest time without an acknowledgement in any log, since the last reset.
@@ -154,13 +155,13 @@ async fn create(client: &Client, name: &str, partitions: u32) -> Result<(), Clie
     if client.channel(name).await.is_ok() { Ok(()) } else { Err(error) }
 }
 
-impl Shared {
+impl LoadState {
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock()
     }
 
     fn pauses(&self) -> MutexGuard<'_, Pauses> {
-        self.pauses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pauses.lock()
     }
 
     fn is_stopping(&self) -> bool {
@@ -192,7 +193,7 @@ impl Shared {
             }
 
             let Ok(producer) = self.client.producer(RECREATED, options()).await else { continue };
-            *self.recreated.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+            *self.recreated.lock() += 1;
             let generation = producer.generation();
             let over = AtomicBool::new(false);
             let writing = self.write(producer, Some(RECREATED_PARTITIONS), rng.fork(), &over);
@@ -269,7 +270,7 @@ impl Shared {
     async fn take_outcomes(
         &self,
         generation: Generation,
-        mut outcomes: mpsc::Receiver<(Written, Delivery)>,
+        mut outcomes: mpsc::Receiver<(RecordId, Delivery)>,
         failed: &AtomicBool,
     ) {
         while let Some((written, delivery)) = outcomes.recv().await {

@@ -162,7 +162,7 @@ fn numbers(replicas: &[ReplicaId]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_messages::protocol::{MemberGroup, NodeInfo, Want, WantedReplica};
+    use tidelog_messages::protocol::{MemberGroup, NodeInfo, WantedReplica, WantedRole};
     use tidelog_wire::ids::{BootEpoch, ClusterId, GroupId, Incarnation};
 
     use super::*;
@@ -205,7 +205,7 @@ mod tests {
         let group = |group, voters| MemberGroup {
             group: GroupId(group),
             leader: None,
-            wanted: vec![WantedReplica { replica: ReplicaId(4), node: NodeId(2), want: Want::Voter }],
+            wanted: vec![WantedReplica { replica: ReplicaId(4), node: NodeId(2), want: WantedRole::Voter }],
             voters,
             learners: Vec::new(),
         };

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::check::Checked;
+use crate::check::CheckReport;
 use crate::faults::Fault;
 
 /// Statistics of one kind of fault.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub(crate) struct Done {
+pub(crate) struct FaultStatistics {
     /// How often it was injected.
     pub(crate) times: u64,
     /// Longest time without an acknowledgement in any log, between the start of the fault and the
@@ -38,7 +38,7 @@ pub(crate) struct Report {
     pub(crate) seed: u64,
     pub(crate) seconds: u64,
     /// Statistics of the injected faults.
-    pub(crate) faults: BTreeMap<Fault, Done>,
+    pub(crate) faults: BTreeMap<Fault, FaultStatistics>,
     /// Kinds of faults that did not occur.
     pub(crate) not_done: BTreeSet<Fault>,
     /// Whether the run was long enough to require every kind of fault.
@@ -53,7 +53,7 @@ pub(crate) struct Report {
     /// In an encrypted run: the commands about keys, and the files that have no marker.
     pub(crate) key_changes: u64,
     pub(crate) searched: u64,
-    pub(crate) checked: Checked,
+    pub(crate) checked: CheckReport,
     /// Folder with all files of the run, if it failed.
     pub(crate) kept: Option<PathBuf>,
 }
@@ -86,12 +86,12 @@ impl Report {
             format!("\n{:<16} {:>5} {:>18} {:>12}\n", "fault", "times", "longest pause, ms", "longest, ms");
         for (fault, done) in &self.faults {
             let name = named(*fault);
-            let Done { times, longest_pause_ms, longest_ms } = done;
+            let FaultStatistics { times, longest_pause_ms, longest_ms } = done;
             text.push_str(&format!("{name:<16} {times:>5} {longest_pause_ms:>18} {longest_ms:>12}\n"));
         }
 
         let Records { acknowledged, refused, unknown } = self.records;
-        let Checked { logs, replicas, records, files, violations } = &self.checked;
+        let CheckReport { logs, replicas, records, files, violations } = &self.checked;
         let recreated = self.recreated;
         let (sent_on, lost) = self.datagrams;
         text.push_str(&format!(

@@ -15,11 +15,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 
 use crate::recorder::{Recorder, SkippedSyncs};
-use crate::scenario::{Broken, Result, Scenario, formatted, holds};
+use crate::scenario::{Breach, Result, Scenario, formatted, holds};
 use crate::trace::Trace;
 
 fn at<T>(stage: &str, done: Result<T>) -> Result<T> {
-    done.map_err(|Broken(what)| Broken(format!("{stage}: {what}")))
+    done.map_err(|Breach(what)| Breach(format!("{stage}: {what}")))
 }
 
 fn without_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
@@ -28,7 +28,7 @@ fn without_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
             .downcast_ref::<String>()
             .cloned()
             .or_else(|| panic.downcast_ref::<&str>().map(|words| (*words).to_owned()));
-        Err(Broken(format!("panicked: {}", words.unwrap_or_else(|| "without a message".to_owned()))))
+        Err(Breach(format!("panicked: {}", words.unwrap_or_else(|| "without a message".to_owned()))))
     })
 }
 
@@ -54,7 +54,7 @@ fn cut(disk: &SimDisk) -> SimDisk {
 /// Runs all checks of the module header. Returns a hash of the recovered data.
 ///
 /// # Errors
-/// [`Broken`], with the step that failed.
+/// [`Breach`], with the step that failed.
 pub(crate) fn check_all<S: Scenario>(scenario: &S, disk: &SimDisk, guarantee: &S::Guarantee) -> Result<u64> {
     without_panic(|| {
         let disk = disk.fork();
@@ -114,7 +114,7 @@ pub(crate) fn record_recovery<S: Scenario>(
 /// Records the whole workload including its clean shutdown.
 ///
 /// # Errors
-/// [`Broken`] if the workload fails although the disk works.
+/// [`Breach`] if the workload fails although the disk works.
 pub(crate) fn record<S: Scenario>(scenario: &S, skipped_syncs: SkippedSyncs) -> Result<Trace<S::Guarantee>> {
     without_panic(|| {
         let recorder = Recorder::new(&formatted()?, S::Guarantee::default(), skipped_syncs);

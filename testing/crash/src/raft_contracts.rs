@@ -11,7 +11,7 @@ use raft::eraftpb::Entry;
 use tidelog_consensus::raft_log::{
     EngineLogOptions, GroupWrite, RaftLog, RaftLogError, SimLog, SimLogOptions,
 };
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position, Storage, create_dir_durably, read_whole, replace_file};
 use tidelog_wire::ids::{GroupId, RaftIndex};
 use tidelog_wire::lengths::wide;
@@ -37,7 +37,7 @@ enum Kind {
     Model,
 }
 
-struct Opened {
+struct OpenedLog {
     log: Arc<dyn RaftLog>,
     _files: Option<RecordedLog>,
 }
@@ -45,23 +45,23 @@ struct Opened {
 impl Kind {
     const BOTH: [Self; 2] = [Self::Real, Self::Model];
 
-    fn open(self, disk: &SimDisk) -> Result<Opened, String> {
+    fn open(self, disk: &SimDisk) -> Result<OpenedLog, String> {
         Ok(match self {
             Self::Real => {
                 let files = raft_files::open(&disk.storage(), Path::new(DIR), OPTIONS)
                     .map_err(|error| error.to_string())?;
-                Opened { log: files.log.clone(), _files: Some(files) }
+                OpenedLog { log: files.log.clone(), _files: Some(files) }
             }
             Self::Model => {
                 let log = SimLog::open(disk.storage(), Path::new(DIR), SimLogOptions::default())
                     .map_err(|error| error.to_string())?;
-                Opened { log: Arc::new(log), _files: None }
+                OpenedLog { log: Arc::new(log), _files: None }
             }
         })
     }
 
     /// A log with three entries on a new disk.
-    fn begin(self) -> (SimDisk, Opened) {
+    fn begin(self) -> (SimDisk, OpenedLog) {
         let disk = SimDisk::new(1);
         create_dir_durably(&disk, Path::new("/"), Path::new(DIR)).unwrap();
         let opened = self.open(&disk).unwrap();
@@ -101,7 +101,7 @@ impl Kind {
     }
 }
 
-impl Opened {
+impl OpenedLog {
     fn append(&self, index: u8) -> Result<(), RaftLogError> {
         let entry =
             Entry { index: index.into(), term: 1, data: vec![index; ENTRY_BYTES].into(), ..Entry::default() };
@@ -163,7 +163,7 @@ fn a_start_that_cannot_read_fails_and_cuts_nothing() {
     for kind in Kind::BOTH {
         let (disk, opened) = kind.begin();
         drop(opened);
-        disk.inject(Fault { lasting: Lasting::Always, ..Fault::next(Operation::Read, Failure::Io) });
+        disk.inject(Fault { lasting: Recurrence::Always, ..Fault::next(Operation::Read, Failure::Io) });
         assert!(kind.open(&disk).is_err(), "{kind:?}");
 
         disk.clear_faults();

@@ -21,7 +21,7 @@ use tidelog_engine::storage::{
     DirEntry, DirectoryLock, EntryKind, File, FileFacts, OpenMode, Position, Storage,
 };
 
-use crate::scenario::{Broken, Result};
+use crate::scenario::{Breach, Result};
 
 /// A raft log on a storage, with its scratch directory.
 #[derive(Debug)]
@@ -35,9 +35,9 @@ pub(crate) struct RecordedLog {
 
 /// Returns sync errors to the caller. A server would stop the process instead.
 #[derive(Debug)]
-struct PassOn;
+struct ReturnErrorsPolicy;
 
-impl SyncPolicy for PassOn {
+impl SyncPolicy for ReturnErrorsPolicy {
     fn run(&self, _path: &Path, sync: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
         sync()
     }
@@ -46,17 +46,25 @@ impl SyncPolicy for PassOn {
 /// Opens the raft log in `dir` of `storage`.
 ///
 /// # Errors
-/// [`Broken`] if the raft log does not open, or the scratch directory cannot be created.
+/// [`Breach`] if the raft log does not open, or the scratch directory cannot be created.
 pub(crate) fn open(storage: &Arc<dyn Storage>, dir: &Path, options: EngineLogOptions) -> Result<RecordedLog> {
-    let scratch = scratch(storage.as_ref(), dir).map_err(Broken::by("make a scratch directory"))?;
-    let mapped =
-        Mapped { storage: Arc::clone(storage), scratch: scratch.path().join(NAMES), dir: dir.to_path_buf() };
+    let scratch = scratch(storage.as_ref(), dir).map_err(Breach::by("make a scratch directory"))?;
+    let mapped = MappedStorage {
+        storage: Arc::clone(storage),
+        scratch: scratch.path().join(NAMES),
+        dir: dir.to_path_buf(),
+    };
     let full = Arc::new(AtomicBool::new(false));
     let files = StoredFiles { files: Arc::new(mapped.clone()), full: Arc::clone(&full) };
-    let opened: Result<_, RaftLogError> =
-        EngineLog::open_over(files, Arc::new(mapped), &scratch.path().join(NAMES), options, Arc::new(PassOn));
+    let opened: Result<_, RaftLogError> = EngineLog::open_over(
+        files,
+        Arc::new(mapped),
+        &scratch.path().join(NAMES),
+        options,
+        Arc::new(ReturnErrorsPolicy),
+    );
     Ok(RecordedLog {
-        log: Arc::new(opened.map_err(Broken::by("open the raft log"))?),
+        log: Arc::new(opened.map_err(Breach::by("open the raft log"))?),
         full,
         _scratch: scratch,
     })
@@ -88,13 +96,13 @@ fn scratch(storage: &dyn Storage, dir: &Path) -> io::Result<TempDir> {
 
 /// A storage that also accepts paths in the scratch directory.
 #[derive(Clone, Debug)]
-struct Mapped {
+struct MappedStorage {
     storage: Arc<dyn Storage>,
     scratch: PathBuf,
     dir: PathBuf,
 }
 
-impl Mapped {
+impl MappedStorage {
     fn to(&self, path: &Path) -> PathBuf {
         match path.strip_prefix(&self.scratch) {
             Ok(below) => self.dir.join(below),
@@ -104,7 +112,7 @@ impl Mapped {
     }
 }
 
-impl Storage for Mapped {
+impl Storage for MappedStorage {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         self.storage.open(&self.to(path), mode)
     }
@@ -155,7 +163,7 @@ impl Storage for Mapped {
 
 #[derive(Clone, Debug)]
 pub(crate) struct StoredFiles {
-    files: Arc<Mapped>,
+    files: Arc<MappedStorage>,
     full: Arc<AtomicBool>,
 }
 

@@ -11,9 +11,10 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{DirEntry, DirectoryLock, File, FileFacts, OpenMode, Position, Storage};
 
@@ -31,11 +32,11 @@ pub(crate) enum SkippedSyncs {
 /// Records operations and guarantees. Clones write to the same trace.
 #[derive(Clone, Debug)]
 pub(crate) struct Recorder<P> {
-    inner: Arc<Inner<P>>,
+    inner: Arc<RecorderState<P>>,
 }
 
 #[derive(Debug)]
-struct Inner<P> {
+struct RecorderState<P> {
     disk: SimDisk,
     skipped_syncs: SkippedSyncs,
     handles: AtomicU64,
@@ -46,8 +47,12 @@ impl<P: Clone + Debug + Send + Sync + 'static> Recorder<P> {
     /// Records operations on `disk`. `guarantee` applies from the start.
     pub(crate) fn new(disk: &SimDisk, guarantee: P, skipped_syncs: SkippedSyncs) -> Self {
         let trace = Trace { start: disk.fork(), operations: Vec::new(), guarantees: vec![(0, guarantee)] };
-        let inner =
-            Inner { disk: disk.clone(), skipped_syncs, handles: AtomicU64::new(0), trace: Mutex::new(trace) };
+        let inner = RecorderState {
+            disk: disk.clone(),
+            skipped_syncs,
+            handles: AtomicU64::new(0),
+            trace: Mutex::new(trace),
+        };
         Self { inner: Arc::new(inner) }
     }
 
@@ -69,7 +74,7 @@ impl<P: Clone + Debug + Send + Sync + 'static> Recorder<P> {
 
 impl<P> Recorder<P> {
     fn trace(&self) -> MutexGuard<'_, Trace<P>> {
-        self.inner.trace.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.trace.lock()
     }
 
     /// Executes an operation and adds it to the trace. No other operation can come between the two.
@@ -92,7 +97,7 @@ impl<P: Clone + Debug + Send + Sync + 'static> Storage for Recorder<P> {
             || Operation::Open { handle, path: path.to_path_buf(), mode },
             || self.inner.disk.open(path, mode),
         )?;
-        Ok(Arc::new(Recorded { recorder: self.clone(), handle, file }))
+        Ok(Arc::new(RecordedFile { recorder: self.clone(), handle, file }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -140,19 +145,19 @@ impl<P: Clone + Debug + Send + Sync + 'static> Storage for Recorder<P> {
 
 /// An open file of a recorder.
 #[derive(Debug)]
-struct Recorded<P> {
+struct RecordedFile<P> {
     recorder: Recorder<P>,
     handle: Handle,
     file: Arc<dyn File>,
 }
 
-impl<P> Drop for Recorded<P> {
+impl<P> Drop for RecordedFile<P> {
     fn drop(&mut self) {
         self.recorder.trace().operations.push(Operation::Close(self.handle));
     }
 }
 
-impl<P: Debug + Send + Sync + 'static> File for Recorded<P> {
+impl<P: Debug + Send + Sync + 'static> File for RecordedFile<P> {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use crate::check;
 use crate::recorder::SkippedSyncs;
-use crate::scenario::{Broken, Result, Scenario};
+use crate::scenario::{Breach, Result, Scenario};
 use crate::states::Choice;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,13 +49,13 @@ impl FromStr for State {
 
 /// Content of a rebuilt state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Replayed {
+pub(crate) struct ReplayReport {
     /// Last operations before the crash as text, oldest first.
     pub(crate) operations: Vec<String>,
     /// Files after the crash, with their lengths.
     pub(crate) files: Vec<String>,
     /// The violation, if there is one.
-    pub(crate) broken: Option<Broken>,
+    pub(crate) broken: Option<Breach>,
 }
 
 /// Number of operations to print before the crash.
@@ -65,12 +65,16 @@ impl State {
     /// Rebuilds the state and checks it.
     ///
     /// # Errors
-    /// [`Broken`] if the workload fails, or has no such point.
-    pub(crate) fn replay<S: Scenario>(&self, scenario: &S, skipped_syncs: SkippedSyncs) -> Result<Replayed> {
+    /// [`Breach`] if the workload fails, or has no such point.
+    pub(crate) fn replay<S: Scenario>(
+        &self,
+        scenario: &S,
+        skipped_syncs: SkippedSyncs,
+    ) -> Result<ReplayReport> {
         let trace = check::record(scenario, skipped_syncs)?;
         let guarantee =
-            trace.guarantee_at(self.point).ok_or_else(|| Broken("there is no guarantee yet".to_owned()))?;
-        let disk = trace.disk_at(self.point).map_err(Broken::by("repeat the operations"))?;
+            trace.guarantee_at(self.point).ok_or_else(|| Breach("there is no guarantee yet".to_owned()))?;
+        let disk = trace.disk_at(self.point).map_err(Breach::by("repeat the operations"))?;
         let crashed = self.choice.crash(&disk);
         let last_operations = |trace: &dyn Fn(usize) -> String, point: usize| {
             (point.saturating_sub(OPERATIONS_SHOWN).saturating_add(1)..=point)
@@ -86,8 +90,8 @@ impl State {
                 let recovery = check::record_recovery(scenario, &crashed, guarantee, skipped_syncs)?;
                 let guarantee = recovery
                     .guarantee_at(*point)
-                    .ok_or_else(|| Broken("there is no guarantee yet".to_owned()))?;
-                let disk = recovery.disk_at(*point).map_err(Broken::by("repeat the recovery"))?;
+                    .ok_or_else(|| Breach("there is no guarantee yet".to_owned()))?;
+                let disk = recovery.disk_at(*point).map_err(Breach::by("repeat the recovery"))?;
                 let twice = choice.crash(&disk);
                 let broken = check::check_open(scenario, &twice, guarantee).err();
                 (last_operations(&|number| recovery.describe(number), *point), twice, broken)
@@ -101,7 +105,7 @@ impl State {
             let len = len.map_or_else(|error| error.to_string(), |len| format!("{len} bytes"));
             format!("{}: {len}", path.display())
         });
-        Ok(Replayed { operations, files: files.collect(), broken })
+        Ok(ReplayReport { operations, files: files.collect(), broken })
     }
 }
 

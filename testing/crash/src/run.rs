@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
+use parking_lot::Mutex;
 use serde::{Serialize, Serializer};
 use tidelog_engine::storage::sim_disk::SimDisk;
 use xxhash_rust::xxh3::xxh3_64;
@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::check;
 use crate::recorder::SkippedSyncs;
 use crate::replay::State;
-use crate::scenario::{Broken, Result, Scenario};
+use crate::scenario::{Breach, Result, Scenario};
 use crate::states::{Choice, Effort, choices};
 use crate::trace::Trace;
 
@@ -80,7 +80,7 @@ pub(crate) struct Violation {
     /// Last operation before the crash, as text.
     pub(crate) operation: String,
     #[serde(serialize_with = "as_text")]
-    pub(crate) broken: Broken,
+    pub(crate) broken: Breach,
 }
 
 fn as_text<S: Serializer>(value: &impl Display, out: S) -> Result<S::Ok, S::Error> {
@@ -100,7 +100,7 @@ pub(crate) struct Outcome {
 /// points and the total.
 ///
 /// # Errors
-/// [`Broken`] if the workload fails without a crash.
+/// [`Breach`] if the workload fails without a crash.
 pub(crate) fn run<S: Scenario>(
     scenario: &S,
     plan: &Plan,
@@ -117,7 +117,7 @@ pub(crate) fn run<S: Scenario>(
             scope.spawn(|| {
                 while let Some(point) = points.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let tally = Unit { scenario, plan, trace: &trace, point: *point }.run();
-                    tallies.lock().unwrap_or_else(PoisonError::into_inner).insert(*point, tally);
+                    tallies.lock().insert(*point, tally);
                     done(1, points.len());
                 }
             });
@@ -125,7 +125,7 @@ pub(crate) fn run<S: Scenario>(
     });
 
     let mut tally = Tally::default();
-    for (_, one) in tallies.into_inner().unwrap_or_else(PoisonError::into_inner) {
+    for (_, one) in tallies.into_inner() {
         tally.add(one);
     }
     Ok(Outcome { workload: scenario.name(), operations, tally })
@@ -147,7 +147,7 @@ impl<S: Scenario> Unit<'_, S> {
         let (Ok(disk), Some(guarantee)) =
             (self.trace.disk_at(self.point), self.trace.guarantee_at(self.point))
         else {
-            let broken = Broken("the recorded operations cannot be repeated".to_owned());
+            let broken = Breach("the recorded operations cannot be repeated".to_owned());
             self.violated(&mut tally, Choice::Lose, None, broken);
             return tally;
         };
@@ -212,7 +212,7 @@ impl<S: Scenario> Unit<'_, S> {
         // Start with the last point, so that the end, with the most guarantees, is always included.
         for point in points.into_iter().rev().step_by(step) {
             let (Ok(disk), Some(guaranteed)) = (recovery.disk_at(point), recovery.guarantee_at(point)) else {
-                let broken = Broken("the recorded operations of a recovery cannot be repeated".to_owned());
+                let broken = Breach("the recorded operations of a recovery cannot be repeated".to_owned());
                 self.violated(tally, choice.clone(), Some((point, Choice::Lose)), broken);
                 return false;
             };
@@ -268,7 +268,7 @@ impl<S: Scenario> Unit<'_, S> {
         Choice::Explicit(path)
     }
 
-    fn violated(&self, tally: &mut Tally, choice: Choice, again: Option<(usize, Choice)>, broken: Broken) {
+    fn violated(&self, tally: &mut Tally, choice: Choice, again: Option<(usize, Choice)>, broken: Breach) {
         let state = State { workload: self.scenario.name().to_owned(), point: self.point, choice, again };
         tally.violations.push(Violation { state, operation: self.trace.describe(self.point), broken });
     }

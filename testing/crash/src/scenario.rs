@@ -11,14 +11,14 @@ use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 
 /// The result of a check or a step.
-pub(crate) type Result<T, E = Broken> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = Breach> = std::result::Result<T, E>;
 
 /// Description of a violated guarantee, or of a failed step.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Broken(pub(crate) String);
+pub(crate) struct Breach(pub(crate) String);
 
-impl Broken {
+impl Breach {
     /// Converts an error of an operation that must not fail. For `map_err`.
     pub(crate) fn by<E: Display>(doing: &str) -> impl FnOnce(E) -> Self {
         let doing = doing.to_owned();
@@ -29,9 +29,9 @@ impl Broken {
 /// Fails with the message `what` if `is` is `false`.
 ///
 /// # Errors
-/// [`Broken`] with the message.
+/// [`Breach`] with the message.
 pub(crate) fn holds(is: bool, what: impl FnOnce() -> String) -> Result<()> {
-    if is { Ok(()) } else { Err(Broken(what())) }
+    if is { Ok(()) } else { Err(Breach(what())) }
 }
 
 /// Path of the data directory in all workloads.
@@ -42,11 +42,11 @@ pub(crate) fn data() -> &'static Path {
 /// A disk with a formatted data directory.
 ///
 /// # Errors
-/// [`Broken`] if the directory cannot be formatted.
+/// [`Breach`] if the directory cannot be formatted.
 pub(crate) fn formatted() -> Result<SimDisk> {
     let disk = SimDisk::new(0);
     let new = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(2) };
-    Engine::format(&disk.storage(), data(), new).map_err(Broken::by("format"))?;
+    Engine::format(&disk.storage(), data(), new).map_err(Breach::by("format"))?;
     Ok(disk)
 }
 
@@ -57,7 +57,7 @@ pub(crate) trait Scenario: Sync {
     /// The default value applies to a newly formatted data directory.
     type Guarantee: Clone + Debug + Default + Send + Sync + 'static;
     /// State of a running process. Dropping it is a clean shutdown.
-    type Held;
+    type Process;
 
     /// Name of the workload: one word. It is part of the names of states, so it should not change.
     fn name(&self) -> &'static str;
@@ -67,7 +67,7 @@ pub(crate) trait Scenario: Sync {
     /// acknowledgement (the data must be there).
     ///
     /// # Errors
-    /// [`Broken`] if any step fails.
+    /// [`Breach`] if any step fails.
     fn work(&self, storage: &Arc<dyn Storage>, tell: &dyn Fn(Self::Guarantee)) -> Result<()>;
 
     /// Starts on the existing files and checks them. Returns the new guarantee: all data that this
@@ -76,16 +76,16 @@ pub(crate) trait Scenario: Sync {
         &self,
         storage: &Arc<dyn Storage>,
         guarantee: &Self::Guarantee,
-    ) -> Result<(Self::Held, Self::Guarantee)>;
+    ) -> Result<(Self::Process, Self::Guarantee)>;
 
     /// A clean shutdown and a new start.
     fn restart(
         &self,
-        held: Self::Held,
+        held: Self::Process,
         storage: &Arc<dyn Storage>,
         guarantee: &Self::Guarantee,
         tell: &dyn Fn(Self::Guarantee),
-    ) -> Result<(Self::Held, Self::Guarantee)> {
+    ) -> Result<(Self::Process, Self::Guarantee)> {
         drop(held);
         let (held, shown) = self.open(storage, guarantee)?;
         tell(shown.clone());
@@ -96,7 +96,7 @@ pub(crate) trait Scenario: Sync {
     /// does.
     fn continue_work(
         &self,
-        held: &mut Self::Held,
+        held: &mut Self::Process,
         guarantee: &Self::Guarantee,
         tell: &dyn Fn(Self::Guarantee),
     ) -> Result<Self::Guarantee>;

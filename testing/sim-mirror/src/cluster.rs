@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_broker::Broker;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_kafka::direct::DirectListener;
@@ -28,10 +29,10 @@ use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{ClusterId, LogId, NodeId, Offset};
 use tokio::sync::oneshot;
 
+use crate::Place;
 use crate::journal::Journal;
 use crate::source::{self, Behaviour, Product};
 use crate::world::Time;
-use crate::{Place, locked};
 
 /// Four times the tick of a server. Ticks would otherwise take most of the processor time.
 const TICK_MICROS: u64 = 100_000;
@@ -48,12 +49,12 @@ pub struct Shape {
     /// Whether it has an archive.
     pub has_archive: bool,
     /// When it encrypts its records.
-    pub encrypts: Encrypts,
+    pub encrypts: EncryptionStart,
 }
 
 /// When a cluster encrypts its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encrypts {
+pub enum EncryptionStart {
     /// It has no master key.
     Never,
     /// After `keys enable`.
@@ -65,7 +66,7 @@ pub enum Encrypts {
 impl Shape {
     /// One node of tidelog.
     pub const SINGLE: Self =
-        Self { nodes: 1, product: Product::Tidelog, has_archive: false, encrypts: Encrypts::Never };
+        Self { nodes: 1, product: Product::Tidelog, has_archive: false, encrypts: EncryptionStart::Never };
 }
 
 /// A cluster.
@@ -158,9 +159,9 @@ impl Cluster {
     ) -> Self {
         let mut settings = settings(shape, &mut chance);
         let id = ClusterId(chance.draw().into());
-        if shape.encrypts != Encrypts::Never {
+        if shape.encrypts != EncryptionStart::Never {
             settings.encryption.masters = if name == "old" { 0..2 } else { 2..4 };
-            settings.encryption.from_start = shape.encrypts == Encrypts::Always;
+            settings.encryption.from_start = shape.encrypts == EncryptionStart::Always;
         }
 
         let network = &mut settings.network;
@@ -231,22 +232,22 @@ impl Cluster {
 
     /// Starts a node, unless it runs.
     pub fn start(&self, node: u64) {
-        if let Some(node) = locked(&self.nodes).get_mut(&node).filter(|node| node.running.is_none()) {
+        if let Some(node) = self.nodes.lock().get_mut(&node).filter(|node| node.running.is_none()) {
             node.start(&self.settings, &self.processes, &self.links, &self.store);
         }
     }
 
     /// If `process` belongs to this cluster, starts its Kafka front-end and its mirrors as `tidelogd` does.
     pub(crate) fn note_start(&self, process: u64, handle: &NodeHandle) {
-        let mut nodes = locked(&self.nodes);
+        let mut nodes = self.nodes.lock();
         let Some(node) = nodes.get_mut(&handle.identity().node.get()) else { return };
         let Some(running) = node.running.as_mut().filter(|running| running.process.number == process) else {
             return;
         };
         running.handle = Some(handle.clone());
-        locked(&self.front_ends).insert(node.id.get(), source::front_end(&running.broker));
+        self.front_ends.lock().insert(node.id.get(), source::front_end(&running.broker));
 
-        let sources = Arc::new(source::Other(self.other.get().cloned().unwrap_or_default()));
+        let sources = Arc::new(source::OtherCluster(self.other.get().cloned().unwrap_or_default()));
         drop(tidelog_mirror::start(Arc::clone(&running.broker), handle.clone(), sources));
         self.tool.add(node);
     }
@@ -261,26 +262,26 @@ impl Cluster {
         let remains = self.processes.kill(running.process.number);
         disk.crash(crash);
         drop(remains);
-        locked(&self.front_ends).remove(&node);
+        self.front_ends.lock().remove(&node);
     }
 
     /// Changes the machine of a node, for example its disk or its clock.
     pub fn machine<T>(&self, node: u64, change: impl FnOnce(&mut SimNode) -> T) -> Option<T> {
-        locked(&self.nodes).get_mut(&node).map(change)
+        self.nodes.lock().get_mut(&node).map(change)
     }
 
     /// How it answers the mirrors of the other cluster.
     pub fn behaviour(&self) -> MutexGuard<'_, Behaviour> {
-        locked(&self.behaviour)
+        self.behaviour.lock()
     }
 
     /// A node, if it has started.
     pub fn server(&self, node: u64) -> Option<Server> {
-        let nodes = locked(&self.nodes);
+        let nodes = self.nodes.lock();
         let running = nodes.get(&node)?.running.as_ref()?;
         let process = running.process.clone();
         let broker = Arc::clone(&running.broker);
-        let kafka = locked(&self.front_ends).get(&node)?.clone();
+        let kafka = self.front_ends.lock().get(&node)?.clone();
         Some(Server { process, broker, handle: running.handle.clone()?, kafka })
     }
 

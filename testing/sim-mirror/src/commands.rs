@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_broker::{Acknowledged, ChannelRef, InTransaction, PartitionBatch, ProducePipeline, Protocol};
+use tidelog_broker::{
+    AcknowledgedBatch, ChannelRef, PartitionBatch, ProducePipeline, Protocol, TransactionContext,
+};
 use tidelog_messages::kafka::{
     ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequestGroup,
@@ -13,7 +15,7 @@ use tidelog_messages::kafka::{
 use tidelog_messages::protocol::{
     Answer, CopyState, MirrorAnswer, MirrorCreation, MirrorRequest, MirrorSpec, MirrorStatus, Request,
 };
-use tidelog_operations::mirror::{self, JobReport, Promoted};
+use tidelog_operations::mirror::{self, JobReport, PromotionOutcome};
 
 use crate::Place;
 use crate::cluster::Cluster;
@@ -34,7 +36,7 @@ impl Connections {
         place: Place,
         id: Option<&'static str>,
         records: Bytes,
-    ) -> Result<Acknowledged, String> {
+    ) -> Result<AcknowledgedBatch, String> {
         let (_, leader) =
             cluster.leader(place).ok_or_else(|| format!("{cluster:?} has no leader of {place:?}"))?;
         let pipeline = Arc::clone(
@@ -44,7 +46,7 @@ impl Connections {
             let channel = ChannelRef::Name(place.0);
             let partition = place.1.cast_signed();
             let batch = PartitionBatch::new(channel, partition, records);
-            let transaction = id.map(|id| InTransaction { id, protocol: Protocol::New });
+            let transaction = id.map(|id| TransactionContext { id, protocol: Protocol::New });
             pipeline.produce(transaction, vec![batch], Duration::MAX).await.await.pop()?.result
         });
 
@@ -67,7 +69,7 @@ pub fn state_in(status: &MirrorStatus, (topic, partition): Place) -> CopyState {
 
 impl Cluster {
     /// Appends one batch without a producer id.
-    pub async fn append(&self, place: Place, records: u32) -> Acknowledged {
+    pub async fn append(&self, place: Place, records: u32) -> AcknowledgedBatch {
         let batch = foreign_batch(records).map(|batch| batch.bytes().clone()).unwrap_or_default();
         self.time
             .until("an append", async || Connections::default().send(self, place, None, batch.clone()).await)
@@ -208,8 +210,8 @@ impl Cluster {
     /// Runs `mirror promote` once. Obstacles may last for a few seconds.
     pub async fn try_promote(&self) -> Result<MirrorStatus, String> {
         match Box::pin(mirror::promote(&self.tool.client(), MIRROR, &[], Duration::from_secs(5))).await {
-            Ok(Promoted::Done(status)) => Ok(*status),
-            Ok(Promoted::Refused { problems, .. }) => Err(format!("{problems:?}")),
+            Ok(PromotionOutcome::Done(status)) => Ok(*status),
+            Ok(PromotionOutcome::Refused { problems, .. }) => Err(format!("{problems:?}")),
             Err(error) => Err(error.to_string()),
         }
     }

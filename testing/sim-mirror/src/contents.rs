@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidelog_broker::{Broker, BrokerError, Fetched, Isolation};
+use tidelog_broker::{Broker, BrokerError, FetchedBatches, Isolation};
 use tidelog_messages::protocol::{FetchRequest, OffsetSpec};
-use tidelog_sim::Unlimited;
+use tidelog_sim::UnlimitedBudget;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::records::{Record, Records};
@@ -151,7 +151,7 @@ pub(crate) async fn fetch_from(
     log: LogId,
     from: u64,
     isolation: Isolation,
-) -> Result<(Fetched, Vec<AnyBatch>), BrokerError> {
+) -> Result<(FetchedBatches, Vec<AnyBatch>), BrokerError> {
     let start = broker.records().offset_at(log, OffsetSpec::Earliest, true).await?;
     let mut offset = start.max(Offset(from));
     let mut all = Vec::new();
@@ -166,7 +166,7 @@ pub(crate) async fn fetch_from(
             isolation,
         };
 
-        let fetched = Box::pin(broker.records().fetch(&request, &mut Unlimited)).await?;
+        let fetched = Box::pin(broker.records().fetch(&request, &mut UnlimitedBudget)).await?;
         all.extend(batches_of(&fetched.batches));
         if fetched.next_offset <= offset || fetched.next_offset >= fetched.high_watermark {
             return Ok((fetched, all));

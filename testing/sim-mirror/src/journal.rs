@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidelog_sim::environment::processes::Processes;
 use tidelog_sim::node::Report;
-
-use crate::locked;
 
 /// Defines the events, and the list of all of them.
 macro_rules! events {
@@ -15,11 +14,11 @@ macro_rules! events {
         /// An event that many runs together must have. Otherwise they prove less than they seem to.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[expect(missing_docs, reason = "docs/testing/mirror-simulation.md describes them")]
-        pub enum Seen {
+        pub enum CoverageEvent {
             $($name,)+
         }
 
-        impl Seen {
+        impl CoverageEvent {
             /// All events.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
         }
@@ -43,7 +42,7 @@ pub struct Events {
     /// The trace.
     pub lines: Vec<String>,
     /// How often each event has occurred.
-    pub counts: BTreeMap<Seen, u64>,
+    pub counts: BTreeMap<CoverageEvent, u64>,
 }
 
 /// Collects the events of a run.
@@ -61,16 +60,16 @@ impl Journal {
     /// Adds a line to the trace.
     pub fn say(&self, text: &dyn fmt::Display) {
         let ms = self.processes.now().0 / 1_000;
-        locked(&self.events).lines.push(format!("{:3}.{:03} {text}", ms / 1_000, ms % 1_000));
+        self.events.lock().lines.push(format!("{:3}.{:03} {text}", ms / 1_000, ms % 1_000));
     }
 
-    pub(crate) fn note(&self, seen: Seen, detail: &dyn fmt::Debug) {
+    pub(crate) fn note(&self, seen: CoverageEvent, detail: &dyn fmt::Debug) {
         self.say(&format_args!("{seen:?} {detail:?}"));
-        *locked(&self.events).counts.entry(seen).or_default() += 1;
+        *self.events.lock().counts.entry(seen).or_default() += 1;
     }
 
     /// The events so far.
     pub fn events(&self) -> Events {
-        locked(&self.events).clone()
+        self.events.lock().clone()
     }
 }

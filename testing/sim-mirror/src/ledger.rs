@@ -28,7 +28,7 @@ pub(crate) enum Fate {
 
 /// One record.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sent {
+pub(crate) struct SentRecord {
     pub(crate) place: Place,
     pub(crate) fate: Fate,
     pub(crate) acknowledged: Option<Acknowledgement>,
@@ -43,7 +43,7 @@ pub(crate) struct Acknowledgement {
 /// All records of a run, by their timestamps.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    pub(crate) sent: BTreeMap<i64, Sent>,
+    pub(crate) sent: BTreeMap<i64, SentRecord>,
 }
 
 /// A batch that no producer of a run has sent.
@@ -74,7 +74,7 @@ impl Ledger {
             let _taken = builder
                 .push(TimestampMs(time), Some(key.as_bytes()), value.as_deref().map(str::as_bytes), &[])
                 .ok()?;
-            self.sent.insert(time, Sent { place, fate, acknowledged: None });
+            self.sent.insert(time, SentRecord { place, fate, acknowledged: None });
         }
         Some((builder.build(Some(producer)).ok()?, times))
     }
@@ -103,7 +103,7 @@ impl Ledger {
         let sent = self.sent.get(&record.timestamp.get());
         let offset = record.offset.get();
         let fits =
-            |sent: &Sent| sent.place == place && sent.acknowledged.is_none_or(|at| at.offset == offset);
+            |sent: &SentRecord| sent.place == place && sent.acknowledged.is_none_or(|at| at.offset == offset);
         assert!(
             sent.is_some_and(fits),
             "each offset has the source's record or none: {place:?} at {offset} has {sent:?}"

@@ -26,11 +26,5 @@ pub mod source;
 mod story;
 pub mod world;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 /// A topic, and one of its partitions.
 pub type Place = (&'static str, u32);
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

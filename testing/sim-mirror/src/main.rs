@@ -9,7 +9,7 @@ use clap::Parser;
 use tidelog_engine::defects::Defect;
 use tidelog_sim::defects::{self, Catcher};
 use tidelog_sim::run::parse_seeds;
-use tidelog_sim_mirror::journal::Seen;
+use tidelog_sim_mirror::journal::CoverageEvent;
 use tidelog_sim_mirror::run::{SeedReport, play, play_all};
 
 /// In a run with this many seeds or more, each event must occur. The search for a defect ends after as many.
@@ -56,7 +56,8 @@ fn main() -> ExitCode {
 
 fn simulate(arguments: &Arguments) -> ExitCode {
     let seeds = arguments.seed.map_or_else(|| arguments.seeds.clone(), |seed| seed..=seed);
-    let mut counts: BTreeMap<Seen, (u64, u64)> = Seen::ALL.iter().map(|seen| (*seen, (0, 0))).collect();
+    let mut counts: BTreeMap<CoverageEvent, (u64, u64)> =
+        CoverageEvent::ALL.iter().map(|seen| (*seen, (0, 0))).collect();
     let mut played = 0;
     let mut broken = Vec::new();
     play_all(seeds, arguments.defect, arguments.threads, |SeedReport { seed, events, violation }| {
@@ -67,8 +68,8 @@ fn simulate(arguments: &Arguments) -> ExitCode {
 
         for (seen, count) in events.counts {
             let (times, seeds) = counts.entry(seen).or_default();
-            *times = *times + count;
-            *seeds = *seeds + 1;
+            *times += count;
+            *seeds += 1;
         }
 
         if let Some(violation) = violation {

@@ -2,13 +2,13 @@
 
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tidelog_engine::defects::{self, Defect};
+use tidelog_sim::assertions;
 use tidelog_sim::run::panic_message;
 
 use crate::journal::Events;
-use crate::locked;
 use crate::story::{Settings, Story};
 use crate::world::World;
 
@@ -30,8 +30,11 @@ pub fn play(seed: u64, defect: Option<Defect>) -> SeedReport {
     let world = World::new(seed, settings.old, settings.new);
     world.journal.say(&format_args!("{settings:?}"));
     defects::play(defect);
+    assertions::watch();
     let run = || world.play(async |world| Story::new(seed, settings, world).run().await);
     let violation = catch_unwind(AssertUnwindSafe(run)).err().map(|panic| panic_message(panic.as_ref()));
+    let survived = assertions::first_panic().filter(|_| defect.is_none());
+    let violation = violation.or(survived.map(|panic| format!("no panic: {panic}")));
     defects::play(None);
     world.journal.say(&"end");
     SeedReport { seed, events: world.journal.events(), violation }
@@ -46,16 +49,16 @@ pub fn play_all(
 ) {
     let left = Mutex::new(Some(seeds));
     let take = Mutex::new(take);
-    let next = || locked(&left).as_mut()?.next();
+    let next = || left.lock().as_mut()?.next();
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
                 while let Some(seed) = next() {
                     let report = play(seed, defect);
                     if defect.is_some() && report.violation.is_some() {
-                        *locked(&left) = None;
+                        *left.lock() = None;
                     }
-                    locked(&take)(report);
+                    take.lock()(report);
                 }
             });
         }

@@ -11,7 +11,7 @@ mod way_back;
 use tidelog_messages::protocol::CopyState;
 
 use crate::Place;
-use crate::journal::Seen;
+use crate::journal::CoverageEvent;
 use crate::run::play;
 use crate::source::Product;
 use crate::world::World;
@@ -22,7 +22,7 @@ const ORDERS: Place = ("orders", 0);
 fn the_same_seed_gives_the_same_run() {
     let report = play(1, None);
     assert_eq!(report.violation, None);
-    assert!(report.events.counts[&Seen::ReadFromCopy] > 0);
+    assert!(report.events.counts[&CoverageEvent::ReadFromCopy] > 0);
     assert_eq!(play(1, None), report);
 }
 

@@ -22,7 +22,7 @@ use tidelog_sim::chance::Chance;
 use tidelog_wire::ids::{LogId, NodeId};
 
 use crate::cluster::{Cluster, Server};
-use crate::journal::Seen;
+use crate::journal::CoverageEvent;
 pub use kafka_log::KafkaLog;
 pub(crate) use kafka_log::placed;
 use listener::Listener;
@@ -105,9 +105,9 @@ impl Behaviour {
 
 /// The sources of a node. Each name stands for the other cluster.
 #[derive(Debug)]
-pub(crate) struct Other(pub(crate) Weak<Cluster>);
+pub(crate) struct OtherCluster(pub(crate) Weak<Cluster>);
 
-impl Sources for Other {
+impl Sources for OtherCluster {
     fn connect<'a>(
         &'a self,
         source: &'a str,
@@ -197,7 +197,7 @@ impl Connection {
         }
 
         if cluster.behaviour().fails(60) {
-            cluster.journal.note(Seen::LostAnswer, &api);
+            cluster.journal.note(CoverageEvent::LostAnswer, &api);
             return None;
         }
 

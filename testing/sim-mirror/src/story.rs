@@ -27,7 +27,7 @@ use tidelog_sim::chance::Chance;
 use tidelog_wire::ids::LogId;
 
 use crate::Place;
-use crate::cluster::{Cluster, Encrypts, Shape};
+use crate::cluster::{Cluster, EncryptionStart, Shape};
 use crate::journal::Journal;
 use crate::ledger::Ledger;
 use crate::source::{Product, READER};
@@ -44,12 +44,12 @@ const JOBS: &str = "jobs";
 /// A `delete.retention.ms` that an outage exceeds.
 const SHORT_DEADLINE_MS: u64 = 5_000;
 /// When the old and the new cluster encrypt, in every other seed.
-const ENCRYPTION: [(Encrypts, Encrypts); 5] = [
-    (Encrypts::Never, Encrypts::Always),
-    (Encrypts::Never, Encrypts::Later),
-    (Encrypts::Always, Encrypts::Always),
-    (Encrypts::Always, Encrypts::Never),
-    (Encrypts::Later, Encrypts::Later),
+const ENCRYPTION: [(EncryptionStart, EncryptionStart); 5] = [
+    (EncryptionStart::Never, EncryptionStart::Always),
+    (EncryptionStart::Never, EncryptionStart::Later),
+    (EncryptionStart::Always, EncryptionStart::Always),
+    (EncryptionStart::Always, EncryptionStart::Never),
+    (EncryptionStart::Later, EncryptionStart::Later),
 ];
 
 /// The parameters of a run.
@@ -73,7 +73,7 @@ impl Settings {
         let products = [Product::Tidelog, Product::Tidelog, Product::Kafka, Product::OldKafka];
         let product = chance.pick(&products).unwrap_or(Product::Tidelog);
         let encryption = Chance::new(seed).fork(613).pick(&ENCRYPTION).filter(|_| seed % 2 == 1);
-        let (of_old, of_new) = encryption.unwrap_or((Encrypts::Never, Encrypts::Never));
+        let (of_old, of_new) = encryption.unwrap_or((EncryptionStart::Never, EncryptionStart::Never));
         let mut shape = |product, three_one_in, encrypts| Shape {
             nodes: if chance.one_in(three_one_in) { 3 } else { 1 },
             product,

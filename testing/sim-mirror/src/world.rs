@@ -86,9 +86,9 @@ impl Time {
 }
 
 /// Whether the scenario can continue.
-struct Woken(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -127,7 +127,7 @@ impl World {
             Box::pin(join(self.old.begin(), self.new.begin())).await;
             Box::pin(scenario(self)).await;
         });
-        let woken = Arc::new(Woken(AtomicBool::new(true)));
+        let woken = Arc::new(WakeFlag(AtomicBool::new(true)));
         let waker = Waker::from(Arc::clone(&woken));
         let mut tend_at = 0;
 

@@ -15,11 +15,11 @@ use std::time::Duration;
 use tidelog_archive::{Archive, ArchiveId};
 use tidelog_node::runtime::Executor;
 use tidelog_operations::OperationError;
-use tidelog_operations::backup::{self, Options, Taken};
+use tidelog_operations::backup::{self, BackupSummary, Options};
 use tokio::sync::oneshot;
 
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::environment::processes::Processes;
 use crate::environment::store::Store;
 use crate::node::{Report, SimNode};
@@ -29,7 +29,7 @@ use crate::schedule::Micros;
 use crate::settings::Settings;
 use crate::world::{Event, World};
 pub use new_cluster::{RestoredCluster, RestoredLog, restore};
-use scheduled::Scheduled;
+use scheduled::ScheduledBackups;
 pub use tool::Tool;
 
 /// Time between two looks at a running backup.
@@ -42,25 +42,25 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) struct Backups {
     pub(crate) tool: Arc<Tool>,
     /// `None` in a run without a schedule.
-    scheduled: Option<Scheduled>,
+    scheduled: Option<ScheduledBackups>,
     chance: Chance,
     /// Whether the pause before the next one has begun.
     has_paused: bool,
-    running: Option<Running>,
-    complete: Vec<Complete>,
+    running: Option<RunningBackup>,
+    complete: Vec<CompleteBackup>,
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningBackup {
     name: String,
     began: Micros,
     /// The number of the master keys so far.
     masters: u8,
-    result: oneshot::Receiver<Result<Taken, OperationError>>,
+    result: oneshot::Receiver<Result<BackupSummary, OperationError>>,
 }
 
 #[derive(Clone, Debug)]
-struct Complete {
+struct CompleteBackup {
     name: String,
     cluster: ArchiveId,
     period: Period,
@@ -74,7 +74,7 @@ impl Backups {
         (settings.backups.count > 0).then(|| {
             let tool =
                 Tool::new(processes.begin(Arc::default()), chance.fork(1), chance.between(500, 20_000));
-            let scheduled = settings.backups.schedule.map(|_| Scheduled::default());
+            let scheduled = settings.backups.schedule.map(|_| ScheduledBackups::default());
             Self { tool, scheduled, chance, has_paused: false, running: None, complete: Vec::new() }
         })
     }
@@ -119,7 +119,7 @@ impl Backups {
         let client = self.tool.client();
         let executor: &dyn Executor = &self.tool.process;
         let result = executor.start(async move { backup::take(&client, options, &()).await });
-        self.running = Some(Running { name, began: now, masters, result });
+        self.running = Some(RunningBackup { name, began: now, masters, result });
     }
 }
 
@@ -127,16 +127,20 @@ impl World {
     /// Notes the end of the running backup, or begins the next one.
     pub(crate) fn tend_backups(&mut self) {
         let (Some(backups), now) = (&mut self.backups, self.schedule.now()) else { return };
-        if let Some(Running { name, began, masters, result }) = &mut backups.running {
+        if let Some(RunningBackup { name, began, masters, result }) = &mut backups.running {
             let Ok(result) = result.try_recv() else {
                 return self.schedule.after(LOOK_MICROS, Event::Backup);
             };
             self.trace.words(now, "backup", &format!("{name}: {result:?}"));
-            self.coverage.note(if result.is_ok() { Seen::BackupTaken } else { Seen::BackupFailed });
+            self.coverage.note(if result.is_ok() {
+                CoverageEvent::BackupTaken
+            } else {
+                CoverageEvent::BackupFailed
+            });
 
             let name = name.clone();
             let period = Period { began: *began, ended: now };
-            backups.complete.extend(result.map(|Taken { cluster, .. }| Complete {
+            backups.complete.extend(result.map(|BackupSummary { cluster, .. }| CompleteBackup {
                 name,
                 cluster,
                 period,
@@ -162,7 +166,7 @@ impl World {
         let Some(Backups { complete, scheduled, .. }) = &self.backups else { return Ok(()) };
         let mut complete = complete.clone();
         complete.extend(scheduled.iter().flat_map(|scheduled| scheduled.to_restore(self.calm_since)));
-        for Complete { name, cluster, period, masters } in complete {
+        for CompleteBackup { name, cluster, period, masters } in complete {
             let named =
                 |Violation { property, seen }| Violation::of(property, format!("{name}, {period:?}: {seen}"));
             let archive = Archive::new(Arc::<Store>::clone(&self.store), cluster);
@@ -173,7 +177,7 @@ impl World {
             self.oracles.check_restored(period, &restored, &mut self.coverage).map_err(named)?;
 
             let is_older = (1..=self.settings.encryption.masters.start).contains(&masters);
-            self.coverage.add(Seen::RestoredAfterRetire, u64::from(is_older));
+            self.coverage.add(CoverageEvent::RestoredAfterRetire, u64::from(is_older));
         }
         Ok(())
     }

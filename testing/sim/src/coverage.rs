@@ -11,11 +11,11 @@ macro_rules! counted {
     ($($name:ident $text:literal $meaning:literal,)*) => {
         /// An event that a large run must include.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Seen {
+        pub enum CoverageEvent {
             $(#[doc = $meaning] $name,)*
         }
 
-        impl Seen {
+        impl CoverageEvent {
             /// All events.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
@@ -317,17 +317,17 @@ counted! {
 /// How often each event occurred.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
-    counts: BTreeMap<Seen, u64>,
+    counts: BTreeMap<CoverageEvent, u64>,
 }
 
 impl Coverage {
     /// Counts one occurrence of an event.
-    pub fn note(&mut self, what: Seen) {
+    pub fn note(&mut self, what: CoverageEvent) {
         self.add(what, 1);
     }
 
     /// Counts `times` occurrences of an event.
-    pub fn add(&mut self, what: Seen, times: u64) {
+    pub fn add(&mut self, what: CoverageEvent, times: u64) {
         if times > 0 {
             let count = self.counts.entry(what).or_insert(0);
             *count = count.saturating_add(times);
@@ -343,20 +343,20 @@ impl Coverage {
 
     /// How often the event occurred.
     #[must_use]
-    pub fn of(&self, what: Seen) -> u64 {
+    pub fn of(&self, what: CoverageEvent) -> u64 {
         self.counts.get(&what).copied().unwrap_or(0)
     }
 
     /// The count of each event by name, including the events that never occurred.
     #[must_use]
     pub fn by_name(&self) -> BTreeMap<&'static str, u64> {
-        Seen::ALL.iter().map(|what| (what.name(), self.of(*what))).collect()
+        CoverageEvent::ALL.iter().map(|what| (what.name(), self.of(*what))).collect()
     }
 
     /// The names of the events that never occurred.
     #[must_use]
     pub fn never(&self) -> Vec<&'static str> {
-        Seen::ALL.iter().filter(|what| self.of(**what) == 0).map(|what| what.name()).collect()
+        CoverageEvent::ALL.iter().filter(|what| self.of(**what) == 0).map(|what| what.name()).collect()
     }
 }
 
@@ -369,21 +369,21 @@ mod tests {
     #[test]
     fn events_that_never_occurred_are_listed() {
         let mut coverage = Coverage::default();
-        for what in Seen::ALL.iter().filter(|what| **what != Seen::Purged) {
+        for what in CoverageEvent::ALL.iter().filter(|what| **what != CoverageEvent::Purged) {
             coverage.note(*what);
         }
 
-        assert_eq!(coverage.never(), [Seen::Purged.name()]);
+        assert_eq!(coverage.never(), [CoverageEvent::Purged.name()]);
         let mut sum = Coverage::default();
-        sum.add(Seen::Purged, 2);
+        sum.add(CoverageEvent::Purged, 2);
         sum.merge(&coverage);
         assert!(sum.never().is_empty());
-        assert_eq!(sum.of(Seen::Purged), 2);
+        assert_eq!(sum.of(CoverageEvent::Purged), 2);
     }
 
     #[test]
     fn each_event_has_its_own_name() {
-        let names: BTreeSet<_> = Seen::ALL.iter().map(|what| what.name()).collect();
-        assert_eq!(names.len(), Seen::ALL.len());
+        let names: BTreeSet<_> = CoverageEvent::ALL.iter().map(|what| what.name()).collect();
+        assert_eq!(names.len(), CoverageEvent::ALL.len());
     }
 }

@@ -15,17 +15,17 @@ use tidelog_engine::storage::read_whole;
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_node::placement::{Step, next_step, plan};
 use tidelog_node::runtime::NodeHandle;
-use tidelog_state::cluster::{GroupPlacement, NodeState, Replica, Replication, Want};
+use tidelog_state::cluster::{GroupPlacement, NodeState, Replica, Replication, WantedRole};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 use tidelog_wire::lengths::{narrow, wide};
 
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::environment::store::at_once;
 use crate::evidence::FILE_BYTES_MAX;
 use crate::node::SimNode;
-use crate::oracle::full_redundancy::{Comparison, Intent, Look, Wanted, missing};
+use crate::oracle::full_redundancy::{Comparison, FinalStatus, IntendedReplica, Intent, missing};
 use crate::oracle::{Violation, offset_density};
 use crate::settings::OperatorKind;
 use crate::world::{Event, World};
@@ -223,7 +223,7 @@ impl World {
         let Some(catalogue) = self.newest_catalogue().filter(|_| self.settings.audits) else { return Ok(()) };
         let (events, _) = catalogue.events(Some(0), usize::MAX);
         let records = self.oracles.audit.compare(&events)?;
-        self.coverage.add(Seen::ChangeAudited, wide(records));
+        self.coverage.add(CoverageEvent::ChangeAudited, wide(records));
         Ok(())
     }
 
@@ -293,7 +293,10 @@ impl World {
 
     fn intent(&self) -> Intent {
         let Some(catalogue) = self.newest_catalogue() else { return Intent::new() };
-        let wanted = |replica: &Replica| Wanted { node: replica.node, voter: replica.want == Want::Voter };
+        let wanted = |replica: &Replica| IntendedReplica {
+            node: replica.node,
+            voter: replica.want == WantedRole::Voter,
+        };
         catalogue
             .groups()
             .map(|(group, placement)| {
@@ -302,10 +305,10 @@ impl World {
             .collect()
     }
 
-    fn looks(&self) -> Vec<Look> {
+    fn looks(&self) -> Vec<FinalStatus> {
         let statuses = |(node, state): (&NodeId, &SimNode)| {
             let node = *node;
-            state.statuses().into_iter().map(move |status| Look {
+            state.statuses().into_iter().map(move |status| FinalStatus {
                 group: status.group,
                 node,
                 replica: status.replica,
@@ -470,7 +473,7 @@ impl World {
                 let oracles = &self.oracles;
                 if oracles.compaction.may_lack(log) > start {
                     oracles.compaction.left(node, log, local, &all)?;
-                    self.coverage.note(Seen::CompactedRead);
+                    self.coverage.note(CoverageEvent::CompactedRead);
                 } else {
                     oracles.acknowledged_durability.all_read(log, start, end, &oracles.history)?;
                 }
@@ -501,7 +504,7 @@ impl World {
                 offset_density::nothing(node, log, at, local)?;
             }
 
-            self.coverage.note(Seen::ArchiveRead);
+            self.coverage.note(CoverageEvent::ArchiveRead);
             at = next;
         }
         Ok(at.max(local))
@@ -514,7 +517,7 @@ fn comparable(mut checkpoint: Checkpoint) -> Checkpoint {
     checkpoint.last_durable = EntryId::default();
     for log in &mut checkpoint.logs {
         log.damage.clear();
-        log.compacted = tidelog_engine::log::compaction::Compacted::default();
+        log.compacted = tidelog_engine::log::compaction::CompactionProgress::default();
     }
     checkpoint
 }

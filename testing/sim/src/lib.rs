@@ -8,6 +8,7 @@
 //!
 //! Not simulated: the byte format of the transport, raft-engine, threads, and the operating system.
 
+pub mod assertions;
 pub mod backups;
 pub mod chance;
 pub mod clients;
@@ -27,4 +28,4 @@ pub mod settings;
 mod trace;
 mod world;
 
-pub use clients::serve::Unlimited;
+pub use clients::serve::UnlimitedBudget;

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use tidelog_engine::defects::Defect;
 use tidelog_sim::defects::{self, Catcher, SEEDS_MAX};
-use tidelog_sim::run::{Summary, has_focus, parse_seeds, play, play_chosen};
+use tidelog_sim::run::{Summary, has_focus, parse_seeds, play, play_chosen, play_without_checkers};
 use tidelog_sim::settings::{Focus, Settings};
 
 /// In a run with this many seeds or more, every counted event must occur.
@@ -55,6 +55,9 @@ struct Arguments {
     /// Check that the simulation finds each seeded defect that is not left to a test.
     #[arg(long, conflicts_with_all = ["seed", "defect"])]
     defects: bool,
+    /// Switch all checkers off, and search for a seed in which an assertion of the product catches `--defect`.
+    #[arg(long, requires = "defect", conflicts_with_all = ["seed", "json"])]
+    no_checkers: bool,
     /// Print the summary as JSON.
     #[arg(long)]
     json: bool,
@@ -85,6 +88,7 @@ fn main() -> ExitCode {
     let done = match arguments.seed {
         Some(seed) => one(seed, &arguments, &mut out),
         None if arguments.defects => find_defects(&arguments, &mut out),
+        None if arguments.no_checkers => find_assertion(&arguments, &mut out),
         None => many(&arguments, &mut out),
     };
 
@@ -177,6 +181,19 @@ fn print(summary: &Summary, seconds: f64, out: &mut impl Write) -> io::Result<()
         writeln!(out, "seed {seed}: BROKEN: {violation}")?;
     }
     Ok(())
+}
+
+fn find_assertion(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
+    let Some(defect) = arguments.defect else { return Ok(End::Broken) };
+    let name = defects::name(defect);
+    for seed in arguments.seeds.clone().filter(|seed| has_focus(*seed, arguments.focus)) {
+        if let Some(panic) = play_without_checkers(seed, defect) {
+            writeln!(out, "{name} caught in seed {seed} at {panic}")?;
+            return Ok(End::Held);
+        }
+    }
+    writeln!(out, "{name} NOT CAUGHT by an assertion")?;
+    Ok(End::Broken)
 }
 
 fn find_defects(arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {

@@ -11,14 +11,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidelog_broker::{Broker, Effects, GroupSettings, Limits, LocalSettings, Principal, Random};
-use tidelog_consensus::core::{Committed, CoreLimits, GroupStatus, Input, Persist, Ticks};
-use tidelog_consensus::raft_log::{EngineLogOptions, RaftLog, RaftLogError, Resolved, SimLog, SimLogOptions};
+use tidelog_consensus::core::{CommittedEntry, CoreLimits, GroupStatus, Input, PersistTask, Ticks};
+use tidelog_consensus::raft_log::{
+    EngineLogOptions, RaftLog, RaftLogError, ResolvingLog, SimLog, SimLogOptions,
+};
 use tidelog_engine::directory::Options;
 use tidelog_engine::encryption::{Entropy, KeyError, MasterKeys};
 use tidelog_engine::replica::{Checkpoint, Engine};
@@ -29,8 +32,8 @@ use tidelog_node::Node;
 use tidelog_node::keys::Encryption;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
-    Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, GivenUp, NodeConfig, NodeHandle, NodeTuning,
-    ParallelApply, Readiness, Reformat, Start, StartError, WhenDiskFull, WriteBuffers,
+    Addresses, ArchiveConfig, CheckpointPace, DiscardedState, DiskFullPolicy, Executor, FatalHook,
+    NodeConfig, NodeHandle, NodeTuning, ParallelApply, Readiness, Reformat, Start, StartError, WriteBuffers,
 };
 use tidelog_state::machine::{Catalogue, Machines};
 use tidelog_state::outcome::Outcome;
@@ -86,9 +89,9 @@ pub(crate) const LIMITS: Limits = Limits {
 
 /// The random numbers of one process.
 #[derive(Debug)]
-pub struct Seeded(Mutex<Chance>);
+pub struct SeededRandom(Mutex<Chance>);
 
-impl Seeded {
+impl SeededRandom {
     /// Takes its numbers from `chance`.
     #[must_use]
     pub const fn new(chance: Chance) -> Self {
@@ -96,18 +99,18 @@ impl Seeded {
     }
 }
 
-impl Entropy for Seeded {
+impl Entropy for SeededRandom {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), KeyError> {
-        let mut chance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut chance = self.0.lock();
         let drawn = std::iter::repeat_with(|| chance.draw()).flat_map(u64::to_le_bytes);
         bytes.iter_mut().zip(drawn).for_each(|(byte, drawn)| *byte = drawn);
         Ok(())
     }
 }
 
-impl Random for Seeded {
+impl Random for SeededRandom {
     fn number(&self) -> std::io::Result<u128> {
-        let mut chance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut chance = self.0.lock();
         Ok(u128::from(chance.draw()) << 64 | u128::from(chance.draw()))
     }
 }
@@ -136,7 +139,7 @@ pub enum Report {
         /// Their group.
         group: GroupId,
         /// The entries.
-        entries: Vec<Committed>,
+        entries: Vec<CommittedEntry>,
         /// One outcome for each entry with a command.
         outcomes: Vec<Outcome>,
     },
@@ -194,7 +197,7 @@ pub struct SimNode {
     /// Number of processes of the node so far.
     pub sessions: u64,
     /// The running process. `None` while the node is down.
-    pub running: Option<Running>,
+    pub running: Option<NodeProcess>,
     /// How the next process treats the data directory.
     pub start: Start,
     /// Whether its file lacks the archive of the run, so that it needs the cluster settings.
@@ -234,7 +237,7 @@ pub struct SimNode {
 
 /// A process of a node.
 #[derive(Debug)]
-pub struct Running {
+pub struct NodeProcess {
     /// The process.
     pub process: Process<Report>,
     /// Its metrics.
@@ -246,7 +249,7 @@ pub struct Running {
     /// The way to the task of each connection of a client, by its number.
     pub connections: BTreeMap<u64, UnboundedSender<Arc<Call>>>,
     /// What the core wants to persist, until it is durable.
-    pub persists: VecDeque<Persist>,
+    pub persists: VecDeque<PersistTask>,
     /// Groups that were hibernated when the simulation looked last.
     pub hibernated: BTreeSet<GroupId>,
     /// The node that each group fetches a snapshot from first.
@@ -271,7 +274,7 @@ fn archive(store: &Arc<Store>, settings: &Settings) -> ArchiveConfig {
         // So a segment of a few KiB has several ranges.
         range_bytes_min: 256,
         drill_every: Some(Duration::from_micros(settings.drill_micros)),
-        when_disk_full: WhenDiskFull::Refuse,
+        when_disk_full: DiskFullPolicy::Refuse,
         backup_schedule: settings.backups.schedule,
     }
 }
@@ -338,7 +341,7 @@ impl SimNode {
         let effects = Effects {
             executor: Arc::clone(&config.executor),
             clock: Arc::clone(&config.clock),
-            random: Arc::new(Seeded::new(Chance::new(settings.seed).fork(process.number))),
+            random: Arc::new(SeededRandom::new(Chance::new(settings.seed).fork(process.number))),
             processors: 1,
         };
 
@@ -371,7 +374,7 @@ impl SimNode {
                 Err(error) => starting.report(Report::NotStarted(error)),
             }
         }));
-        self.running = Some(Running {
+        self.running = Some(NodeProcess {
             process,
             metrics,
             handle: None,
@@ -401,7 +404,7 @@ impl SimNode {
         let disk = copy_of(&self.disk, false);
         let processes = Processes::new(chance.fork(1), 100);
         let links = Links::new(chance.fork(2), settings.network);
-        let keeps_all = matches!(self.start, Start::Rejoin { given_up: GivenUp::Nothing });
+        let keeps_all = matches!(self.start, Start::Rejoin { given_up: DiscardedState::Nothing });
         let start = if keeps_all { self.start.clone() } else { Start::Resume };
         let mut copy = Self {
             cluster: self.cluster,
@@ -469,10 +472,12 @@ impl SimNode {
             encryption: Encryption {
                 master_keys: self.given_keys(settings),
                 // The nodes of a restore have the same seed and process numbers, but other sessions.
-                entropy: Arc::new(Seeded::new(Chance::new(settings.seed).fork(process.number).fork(session))),
+                entropy: Arc::new(SeededRandom::new(
+                    Chance::new(settings.seed).fork(process.number).fork(session),
+                )),
                 required: settings.encryption.from_start,
             },
-            fatal: Fatal::new(move |message| dying.report(Report::Fatal(message.to_owned()))),
+            fatal: FatalHook::new(move |message| dying.report(Report::Fatal(message.to_owned()))),
         }
     }
 
@@ -546,7 +551,7 @@ impl SimNode {
 
     /// The raft log as the disk has it now. `None` if it does not exist or cannot be read.
     #[must_use]
-    pub fn raft_log(&self) -> Option<Resolved> {
+    pub fn raft_log(&self) -> Option<ResolvingLog> {
         Self::raft_log_on(&copy_of(&self.disk, false))
     }
 
@@ -560,13 +565,13 @@ impl SimNode {
         now.is_some() && now == after_cut
     }
 
-    fn raft_log_on(disk: &SimDisk) -> Option<Resolved> {
+    fn raft_log_on(disk: &SimDisk) -> Option<ResolvingLog> {
         let stored =
             SimLog::open(disk.storage(), &Path::new(DATA).join("raft"), SimLogOptions::default()).ok()?;
-        Some(Resolved::new(Arc::new(stored), disk.storage(), Path::new(DATA)))
+        Some(ResolvingLog::new(Arc::new(stored), disk.storage(), Path::new(DATA)))
     }
 
-    /// The groups that are installing a snapshot, according to the disk.
+    /// The raft groups that are installing a snapshot, according to the disk.
     #[must_use]
     pub fn installs_begun(&self) -> Vec<GroupId> {
         let Some(log) = self.raft_log() else { return Vec::new() };
@@ -574,7 +579,7 @@ impl SimNode {
         log.groups().into_iter().filter(has_begun).collect()
     }
 
-    /// The newest checkpoint of each group on the disk. With `after_power_cut`, only what would
+    /// The newest checkpoint of each raft group on the disk. With `after_power_cut`, only what would
     /// survive one.
     #[must_use]
     pub fn checkpoints(&self, after_power_cut: bool) -> BTreeMap<GroupId, Checkpoint> {
@@ -584,7 +589,7 @@ impl SimNode {
         groups.filter_map(newest).collect()
     }
 
-    /// The last entry in the oldest checkpoint of a group that a start could find, also after a power cut.
+    /// The last entry in the oldest checkpoint of a raft group that a start could find, also after a power cut.
     #[must_use]
     pub fn oldest_checkpoint(&self, group: GroupId) -> Option<RaftIndex> {
         let oldest = |is_cut| Some(self.open_copy(is_cut)?.oldest_checkpoint(group).ok()??.index);

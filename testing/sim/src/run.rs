@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tidelog_engine::defects::{self, Defect};
 use tidelog_pairs::Pairs;
 
-use crate::coverage::{Coverage, Seen};
+use crate::assertions::{self, Panic};
+use crate::coverage::{Coverage, CoverageEvent};
 use crate::oracle::Violation;
 use crate::pairs;
 use crate::settings::{Focus, Settings};
@@ -37,15 +38,32 @@ pub fn play(seed: u64, defect: Option<Defect>, lines: bool) -> SeedReport {
     let _sizes = crate::clients::intruder::table_sizes(seed).simulate();
     let mut world = World::new(Settings::of(seed), lines);
     // A panic is a violation too: it is reported with its seed, and the other seeds continue.
-    let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
-        Ok(run) => run.err(),
-        Err(panic) => Some(Violation::of("no panic", panic_message(panic.as_ref()))),
-    };
+    assertions::watch();
+    let checked = catch_unwind(AssertUnwindSafe(|| world.run()));
+    // A seeded defect must prove a checker. So a panic that the node has survived does not count then.
+    let panic = assertions::first_panic().filter(|_| defect.is_none() || checked.is_err());
+    let panic = panic.map(|panic| Violation::of("no panic", panic.to_string()));
+    let violation = panic.or_else(|| checked.ok()?.err());
 
     defects::play(None);
     let counts = world.counts();
     let trace = world.into_trace();
     SeedReport { seed, trace_hash: trace.hash(), counts, violation, lines: trace.into_lines() }
+}
+
+/// Simulates one seed with `defect`, and with all checkers off. Returns the assertion of the product that has failed.
+#[must_use]
+pub fn play_without_checkers(seed: u64, defect: Defect) -> Option<Panic> {
+    defects::play(Some(defect));
+    let _sizes = crate::clients::intruder::table_sizes(seed).simulate();
+    let mut world = World::new(Settings::of(seed), false);
+    assertions::watch();
+    drop(catch_unwind(AssertUnwindSafe(|| world.run_without_checkers())));
+    let panic = assertions::first_panic();
+
+    defects::play(None);
+    drop(catch_unwind(AssertUnwindSafe(|| world.into_trace())));
+    panic.filter(Panic::is_in_product)
 }
 
 /// Parses a range of seeds, `A..B`.
@@ -96,7 +114,7 @@ impl Summary {
     fn add(&mut self, report: &SeedReport) {
         let counts = &report.counts;
         self.played = self.played.saturating_add(1);
-        self.encrypted += u64::from(counts.coverage.of(Seen::Encrypted) > 0);
+        self.encrypted += u64::from(counts.coverage.of(CoverageEvent::Encrypted) > 0);
         self.crashes = self.crashes.saturating_add(counts.crashes);
         self.events = self.events.saturating_add(counts.events);
         self.coverage.merge(&counts.coverage);
@@ -185,10 +203,10 @@ pub fn play_chosen(
                     if report.violation.is_some() && defect.is_some() {
                         stop.store(true, Ordering::Relaxed);
                     }
-                    summary.lock().unwrap_or_else(PoisonError::into_inner).add(&report);
+                    summary.lock().add(&report);
                 }
             });
         }
     });
-    summary.into_inner().unwrap_or_else(PoisonError::into_inner)
+    summary.into_inner()
 }

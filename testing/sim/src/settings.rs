@@ -9,7 +9,7 @@
 use tidelog_wire::ids::NodeId;
 
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::environment::processes::Slowness;
 use crate::faults::operator::NODES_MAX;
 
@@ -19,7 +19,7 @@ mod focus;
 mod queues;
 mod scaling;
 
-pub use channels::Kept;
+pub use channels::RetentionSettings;
 pub use encryption::EncryptionSettings;
 pub use focus::Focus;
 #[cfg(test)]
@@ -147,7 +147,7 @@ pub struct Settings {
     /// Size at which a segment is sealed.
     pub segment_bytes: u64,
     /// What some of the channels keep.
-    pub kept: Kept,
+    pub kept: RetentionSettings,
     /// How long the channels keep tombstones. `None`: they are not compacted.
     pub tombstones_ms: Option<i64>,
     /// Bytes that the nodes keep of each log. The archive keeps the others. `None`: there is no archive.
@@ -312,25 +312,25 @@ impl FaultKind {
 
     /// The coverage counter of this kind of fault.
     #[must_use]
-    pub const fn seen(self) -> Seen {
+    pub const fn seen(self) -> CoverageEvent {
         match self {
-            Self::CutLink => Seen::CutLink,
-            Self::CutOneWay => Seen::CutOneWay,
-            Self::Isolate => Seen::Isolate,
-            Self::KillProcess => Seen::KillProcess,
-            Self::LoseUnsynced => Seen::LoseUnsynced,
-            Self::CutPower => Seen::CutPower,
-            Self::DieInOperation => Seen::DieInOperation,
-            Self::CutAllPower => Seen::CutAllPower,
-            Self::ReviveThenCut => Seen::ReviveThenCut,
-            Self::StopNode => Seen::StopNode,
-            Self::RefuseDisk => Seen::RefuseDisk,
-            Self::SlowDisk => Seen::SlowDisk,
-            Self::Transfer => Seen::Transfer,
-            Self::Pause => Seen::Pause,
-            Self::JumpClock => Seen::JumpClock,
-            Self::FillDisk => Seen::FillDisk,
-            Self::LoseZone => Seen::LoseZone,
+            Self::CutLink => CoverageEvent::CutLink,
+            Self::CutOneWay => CoverageEvent::CutOneWay,
+            Self::Isolate => CoverageEvent::Isolate,
+            Self::KillProcess => CoverageEvent::KillProcess,
+            Self::LoseUnsynced => CoverageEvent::LoseUnsynced,
+            Self::CutPower => CoverageEvent::CutPower,
+            Self::DieInOperation => CoverageEvent::DieInOperation,
+            Self::CutAllPower => CoverageEvent::CutAllPower,
+            Self::ReviveThenCut => CoverageEvent::ReviveThenCut,
+            Self::StopNode => CoverageEvent::StopNode,
+            Self::RefuseDisk => CoverageEvent::RefuseDisk,
+            Self::SlowDisk => CoverageEvent::SlowDisk,
+            Self::Transfer => CoverageEvent::Transfer,
+            Self::Pause => CoverageEvent::Pause,
+            Self::JumpClock => CoverageEvent::JumpClock,
+            Self::FillDisk => CoverageEvent::FillDisk,
+            Self::LoseZone => CoverageEvent::LoseZone,
         }
     }
 
@@ -410,7 +410,7 @@ impl Settings {
             channels: chance.between(1, 3),
             partitions: chance.pick(&[1, 2, 3]).unwrap_or(1),
             segment_bytes: chance.between(4096, 16_384),
-            kept: Kept::default(),
+            kept: RetentionSettings::default(),
             tombstones_ms: None,
             archived_beyond: None,
             admin_micros: if chance.one_in(3) { 0 } else { chance.between(200_000, 2_000_000) },

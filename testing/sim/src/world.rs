@@ -17,27 +17,28 @@ use tidelog_node::runtime::{NodeHandle, Start, StartError};
 use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{Generation, GroupId, NodeId, Term};
 
+use crate::assertions;
 use crate::backups::Backups;
 use crate::chance::Chance;
 use crate::clients::Clients;
 use crate::clients::connections::{Arrival, Connections};
 use crate::clients::protocol::ClientId;
-use crate::coverage::{Coverage, Seen};
+use crate::coverage::{Coverage, CoverageEvent};
 use crate::environment::network::Links;
 use crate::environment::processes::Processes;
 use crate::environment::store::Store;
-use crate::evidence::Served;
+use crate::evidence::StartedRequest;
 use crate::faults::clocks::Clocks;
 use crate::faults::cluster_settings::SettingsOperator;
 use crate::faults::copies::OldDisk;
-use crate::faults::focus::Focused;
+use crate::faults::focus::FocusState;
 use crate::faults::keys::KeyOperator;
 use crate::faults::operator::{Loss, Survey};
-use crate::faults::scaling::Scaling;
+use crate::faults::scaling::ScalingState;
 use crate::faults::volumes::Volumes;
 use crate::faults::{FaultEnd, clock_error};
 use crate::keys::{CONTROL, MARKER};
-use crate::node::{Report, Running, SimNode};
+use crate::node::{NodeProcess, Report, SimNode};
 use crate::oracle::{Oracles, Violation};
 use crate::schedule::{Micros, Schedule};
 use crate::settings::{Focus, Settings};
@@ -49,6 +50,25 @@ const EVENTS_MAX: u64 = 20_000_000;
 const CONNECTIONS_MICROS: u64 = 50_000;
 /// Time between two samples of the state of all nodes.
 const SAMPLE_MICROS: u64 = 300_000;
+
+/// Without checkers, a run that does not converge ends this long after its last fault.
+const UNCHECKED_CALM_MICROS: u64 = 30_000_000;
+
+/// Whether a violated property ends the run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Checkers {
+    On,
+    Off,
+}
+
+impl Checkers {
+    fn judge(self, result: Result<(), Violation>) -> Result<(), Violation> {
+        match self {
+            Self::On => result,
+            Self::Off => Ok(()),
+        }
+    }
+}
 
 /// A scheduled event.
 #[derive(Debug)]
@@ -114,7 +134,7 @@ pub(crate) struct World {
     pub(crate) clients: Clients,
     pub(crate) connections: Connections,
     /// The requests that nodes work on, by number.
-    pub(crate) served: BTreeMap<u64, Served>,
+    pub(crate) served: BTreeMap<u64, StartedRequest>,
     /// The node that has last extended the session of each member of a consumer group.
     pub(crate) coordinators: BTreeMap<ClientId, NodeId>,
     pub(crate) oracles: Oracles,
@@ -157,9 +177,9 @@ pub(crate) struct World {
     /// Since when the cluster has been whole again, and no client has begun transactions.
     pub(crate) transactions_left: Option<Micros>,
     pub(crate) converged: bool,
-    pub(crate) focused: Focused,
+    pub(crate) focused: FocusState,
     pub(crate) volumes: Volumes,
-    pub(crate) scaling: Scaling,
+    pub(crate) scaling: ScalingState,
     /// `None` in a run without backups.
     pub(crate) backups: Option<Backups>,
     /// `None` in a run without encryption.
@@ -215,9 +235,9 @@ impl World {
             replica_counts: BTreeMap::new(),
             transactions_left: None,
             converged: false,
-            focused: Focused::default(),
+            focused: FocusState::default(),
             volumes: Volumes::default(),
-            scaling: Scaling::of(&settings),
+            scaling: ScalingState::of(&settings),
             settings,
         };
 
@@ -316,27 +336,42 @@ impl World {
     /// The first violation.
     pub(crate) fn run(&mut self) -> Result<(), Violation> {
         while !self.converged {
-            let Some(next) = self.schedule.next() else {
-                return Err(Violation::of("the run completes", "there are no more events".to_owned()));
-            };
-            let reports = self.processes.run(next);
-            self.schedule.advance(self.processes.now());
-
-            let is_event = reports.is_empty();
-            for (process, report) in reports {
-                self.count()?;
-                self.hear(process, report)?;
-            }
-
-            if is_event && let Some(event) = self.schedule.pop() {
-                self.count()?;
-                self.happen(event)?;
-            }
-            self.crash_stopped();
-            self.store.scanner.check()?;
+            self.step(Checkers::On)?;
         }
         self.check_markers()?;
         self.restore_backups()
+    }
+
+    /// Simulates the run until the first panic, and ignores all violations. So only the assertions of the product can fail.
+    pub(crate) fn run_without_checkers(&mut self) {
+        while !self.converged && assertions::first_panic().is_none() {
+            let is_over = self.calm && self.schedule.now().0 > self.calm_since.0 + UNCHECKED_CALM_MICROS;
+            if is_over || self.step(Checkers::Off).is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Handles the next reports of the nodes, or else the next event.
+    fn step(&mut self, checkers: Checkers) -> Result<(), Violation> {
+        let Some(next) = self.schedule.next() else {
+            return Err(Violation::of("the run completes", "there are no more events".to_owned()));
+        };
+        let reports = self.processes.run(next);
+        self.schedule.advance(self.processes.now());
+
+        let is_event = reports.is_empty();
+        for (process, report) in reports {
+            self.count()?;
+            checkers.judge(self.hear(process, report))?;
+        }
+
+        if is_event && let Some(event) = self.schedule.pop() {
+            self.count()?;
+            checkers.judge(self.happen(event))?;
+        }
+        self.crash_stopped();
+        checkers.judge(self.store.scanner.check())
     }
 
     fn count(&mut self) -> Result<(), Violation> {
@@ -416,7 +451,7 @@ impl World {
 
     /// A process of a node reports something.
     fn hear(&mut self, process: u64, report: Report) -> Result<(), Violation> {
-        let is_it = |running: &Running| running.process.number == process;
+        let is_it = |running: &NodeProcess| running.process.number == process;
         let node = self.nodes.iter().find(|(_, state)| state.running.as_ref().is_some_and(is_it));
         // The process may have been killed after an earlier report.
         let Some((node, _)) = node else { return self.hear_wrong_volume(process, report) };
@@ -433,7 +468,7 @@ impl World {
             }
             Report::IsReady(readiness) => self.is_ready(node, &readiness),
             Report::Throttled => {
-                self.coverage.note(Seen::Throttled);
+                self.coverage.note(CoverageEvent::Throttled);
                 Ok(())
             }
             Report::Serves(call) => {
@@ -485,7 +520,7 @@ impl World {
         self.trace.words(self.schedule.now(), "not_started", &format!("node {node}: {error}"));
         match self.death_in_operation(node) {
             Some(crash) => {
-                self.coverage.note(Seen::DieInOperation);
+                self.coverage.note(CoverageEvent::DieInOperation);
                 self.crash(node, crash);
                 Ok(())
             }
@@ -507,7 +542,7 @@ impl World {
         self.trace.words(self.schedule.now(), "died", &format!("node {node}: {why}"));
         match self.death_in_operation(node) {
             Some(crash) => {
-                self.coverage.note(Seen::DieInOperation);
+                self.coverage.note(CoverageEvent::DieInOperation);
                 self.crash(node, crash);
                 Ok(())
             }
@@ -526,7 +561,7 @@ impl World {
     fn crash_stopped(&mut self) {
         for node in self.doomed.keys().copied().collect::<Vec<_>>() {
             if let Some(crash) = self.death_in_operation(node) {
-                self.coverage.note(Seen::DieInOperation);
+                self.coverage.note(CoverageEvent::DieInOperation);
                 self.crash(node, crash);
             }
         }
@@ -589,7 +624,7 @@ impl World {
         }
         if self.calm || self.chance.one_in(4) {
             let is_upgrade = state.sessions > 0 && state.apply_version_max < TEST_APPLY_VERSION;
-            self.coverage.add(Seen::Upgraded, u64::from(is_upgrade));
+            self.coverage.add(CoverageEvent::Upgraded, u64::from(is_upgrade));
             state.apply_version_max = TEST_APPLY_VERSION;
         }
 
@@ -604,7 +639,7 @@ impl World {
     }
 
     /// The running process of a node. `None` if the node is down.
-    pub(crate) fn running(&mut self, node: NodeId) -> Option<&mut Running> {
+    pub(crate) fn running(&mut self, node: NodeId) -> Option<&mut NodeProcess> {
         self.nodes.get_mut(&node)?.running.as_mut()
     }
 
@@ -620,12 +655,12 @@ impl World {
         let mut coverage = self.coverage.clone();
         coverage.merge(&self.oracles.queues.seen);
         coverage.merge(&self.oracles.log_start.seen);
-        coverage.add(Seen::MessageLost, network.lost);
-        coverage.add(Seen::MessageRepeated, network.repeated);
-        coverage.add(Seen::UnknownSessionIgnored, network.of_guests);
-        coverage.add(Seen::SnapshotInterrupted, network.interrupted);
-        coverage.add(Seen::AnswerLost, network.lost_answers);
-        coverage.add(Seen::Acknowledged, self.oracles.acknowledged_durability.count());
+        coverage.add(CoverageEvent::MessageLost, network.lost);
+        coverage.add(CoverageEvent::MessageRepeated, network.repeated);
+        coverage.add(CoverageEvent::UnknownSessionIgnored, network.of_guests);
+        coverage.add(CoverageEvent::SnapshotInterrupted, network.interrupted);
+        coverage.add(CoverageEvent::AnswerLost, network.lost_answers);
+        coverage.add(CoverageEvent::Acknowledged, self.oracles.acknowledged_durability.count());
         Counts { coverage, crashes: self.crashes, events: self.events }
     }
 

@@ -164,7 +164,7 @@ def test_search(cluster, page):
     page.enter({"Until": "1h"})
     page.press("Show", "No record matches.")
     page.goto("/console/records?name=parcels&search=sent&from=1h")
-    page.link("Search on")
+    page.link("Continue the search")
     # A page also ends after 2 s, so a busy machine has searched fewer.
     page.shows(re.compile(r"Searched (5[1-9]|[6-9]\d|100) offsets. \d+ offsets left"))
     page.inspect("search-progress")
@@ -228,7 +228,7 @@ def test_share_groups_and_dead_letters(cluster, page):
     page.link("resize")
     cluster.run("group", "configure", "resize", "--set", "errors.deadletterqueue.topic.name=broken-images")
     work(1, "exit 65")
-    page.shows("dead letters wait")
+    page.shows("dead letters not written")
     page.has_level("healthy")
     page.inspect("share-group")
     page.visit("/console/groups", "share-groups")
@@ -246,7 +246,7 @@ def test_share_groups_and_dead_letters(cluster, page):
         page.press(f"{verb} the dead letter", message)
         assert cluster.json("group", "describe", "resize")["dead_letters"] == left
     page.link("Retry all")
-    page.press("Retry all dead letters", "The group has no dead letters.")
+    page.press("Retry all dead letters", "The share group has no dead letters.")
     group = cluster.json("group", "describe", "resize")
     assert (group["waiting"], group["discarded"]) == (3, 1)
 
@@ -300,7 +300,7 @@ def test_other_pages(cluster, page):
     page.goto("/")
     page.has_level("healthy")
     page.locator(".plot polyline[stroke='#000001']").nth(3).wait_for(state="attached")
-    page.shows("Leads partitions")
+    page.shows("Partitions led")
     page.inspect("overview")
 
 
@@ -373,6 +373,6 @@ def test_no_majority(cluster, page):
     page.is_live()
     cluster.kill(1, 2)
     page.locator("#nodes").get_by_text("down", exact=True).nth(1).wait_for(timeout=SHOWN_MS)
-    page.shows("No majority confirms")
+    page.shows("cannot confirm")
     page.visit("/", "overview-no-majority")
     page.visit("/console/channels", "channels-no-majority")

@@ -1,4 +1,4 @@
-"""An operator with a cluster and a Prometheus, who does what the doctor says. See docs/operations/doctor.md.
+"""An operator with a cluster and a Prometheus, who does what the doctor says. See docs/testing/doctor.md.
 
 For each fault:
 1. The cluster is healthy, and no alert for a finding fires.

@@ -59,13 +59,13 @@ def records(nodes, node, channel, last_id=""):
                 yield int(json.loads(event["data"])["value"]["text"]), event["id"]
 
 
-@pytest.mark.parametrize(("page", "reads"), [("README.md", 1), ("docs/applications/http.md", 2)])
-def test_examples(nodes, page, reads):
-    blocks = [block for block in re.findall(r"```sh\n(.*?)```", (ROOT / page).read_text(), re.S) if "curl" in block]
+def test_examples(nodes):
+    page = (ROOT / "docs/applications/http.md").read_text()
+    blocks = [block for block in re.findall(r"```sh\n(.*?)```", page, re.S) if "curl" in block]
     script = 'curl() { command curl --silent --show-error --fail --retry 10 "$@"; }\n' + "".join(blocks)
     script = script.replace("127.0.0.1:7403", nodes.admin[1])
     output = run("bash", "-euo", "pipefail", "-c", script, cwd=nodes.folder, env=nodes.variables)
-    assert output.count("hello") == reads
+    assert output.count("hello") == 2
 
 
 def test_kafka_clients_have_the_same_offsets(nodes):

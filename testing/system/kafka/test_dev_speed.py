@@ -99,7 +99,7 @@ def measure(spawn, server, data):
     seconds = time.monotonic() - started
 
     pids = process_tree(process.pid)
-    # Two processes of `tidelog dev` map the same program. A sum of RSS would count its pages twice, and PSS counts them once.
+    # Two processes of `tidelog dev` map the same program. A sum of RSS counts its pages twice, and PSS only once.
     resident = total(pids, "smaps_rollup", "Pss") * 1_024
     anonymous = total(pids, "smaps_rollup", "Anonymous") * 1_024
     # The kernel does not count writes to a tmpfs, and the files do not show what was overwritten.

@@ -67,6 +67,6 @@ def test_a_failback_waits_for_the_members_of_a_group(source, target):
         consumer.subscribe(["orders"])
         until("a record", lambda: consumer.poll(1) is not None)
         refused = target.attempt("mirror", "failback", "old", "--wait", 0)
-        assert refused.returncode == 3 and "E2584 group `billing` has members" in refused.stdout
+        assert refused.returncode == 3 and "E2584 consumer group `billing` has members" in refused.stdout
 
     target.run("mirror", "failback", "old")

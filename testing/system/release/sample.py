@@ -364,7 +364,7 @@ def write_expected(programs, directory, restored, path):
         # The last batch of this channel, which its producer might send again.
         "idempotent": {"channel": "kafka", "end": 2 * len(CODECS)},
         "keys": re.findall(r"(?m)^\| `([a-z_.]+)` \|", reference),
-        "metrics": sorted(set(re.findall(r"`(tidelog_\w+)", (ROOT / "docs/operations/metrics.md").read_text()))),
+        "metrics": sorted(set(re.findall(r"`(tidelog_\w+)", (ROOT / "docs/reference/metrics.md").read_text()))),
     }
     line = json.JSONEncoder(separators=(",", ":")).encode
 

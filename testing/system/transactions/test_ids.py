@@ -4,7 +4,7 @@ Each id gets a producer, and commits one record with the old protocol. The test 
 real client needs new connections and threads for each id. After each tenth of the ids, it prints the largest checkpoint
 and the largest memory of a node. It fails if
 
-- a checkpoint exceeds its bound in `docs/applications/transactions.md`;
+- a checkpoint exceeds its bound in `docs/reference/transactions.md`;
 - memory still grows in the second half, although the homes are full by then;
 - the topic does not have one committed record for each id.
 

@@ -27,17 +27,17 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// attempt saw.
 pub trait Attempt {
     /// The result of the wait.
-    type Found;
+    type Value;
 
     /// Returns the result of the wait.
     ///
     /// # Errors
     /// What the attempt saw, if the wait must continue.
-    fn found(self) -> Result<Self::Found, String>;
+    fn found(self) -> Result<Self::Value, String>;
 }
 
 impl Attempt for bool {
-    type Found = ();
+    type Value = ();
 
     fn found(self) -> Result<(), String> {
         if self { Ok(()) } else { Err("false".to_owned()) }
@@ -45,7 +45,7 @@ impl Attempt for bool {
 }
 
 impl<T> Attempt for Option<T> {
-    type Found = T;
+    type Value = T;
 
     fn found(self) -> Result<T, String> {
         self.ok_or_else(|| "nothing".to_owned())
@@ -53,7 +53,7 @@ impl<T> Attempt for Option<T> {
 }
 
 impl<T, E: Display> Attempt for Result<T, E> {
-    type Found = T;
+    type Value = T;
 
     fn found(self) -> Result<T, String> {
         self.map_err(|seen| seen.to_string())
@@ -65,7 +65,7 @@ impl<T, E: Display> Attempt for Result<T, E> {
 /// # Panics
 /// After [`TIMEOUT`], with `what` and with what the last attempt saw.
 #[track_caller]
-pub fn eventually<A: Attempt>(what: &str, attempt: impl FnMut() -> A) -> A::Found {
+pub fn eventually<A: Attempt>(what: &str, attempt: impl FnMut() -> A) -> A::Value {
     match within(TIMEOUT, attempt) {
         Ok(found) => found,
         Err(seen) => fail(what, &seen),
@@ -77,7 +77,7 @@ pub fn eventually<A: Attempt>(what: &str, attempt: impl FnMut() -> A) -> A::Foun
 /// # Errors
 /// What the last attempt saw, if it failed after `limit`.
 #[expect(clippy::disallowed_methods, reason = "this is the one place where a test sleeps")]
-pub fn within<A: Attempt>(limit: Duration, mut attempt: impl FnMut() -> A) -> Result<A::Found, String> {
+pub fn within<A: Attempt>(limit: Duration, mut attempt: impl FnMut() -> A) -> Result<A::Value, String> {
     let wait_start = Instant::now();
     loop {
         let attempt_start = Instant::now();
@@ -91,7 +91,7 @@ pub fn within<A: Attempt>(limit: Duration, mut attempt: impl FnMut() -> A) -> Re
 
 /// As [`eventually`], on tokio. The deadline also ends an attempt that hangs.
 #[cfg(feature = "async")]
-pub async fn eventually_async<A: Attempt>(what: &str, mut attempt: impl AsyncFnMut() -> A) -> A::Found {
+pub async fn eventually_async<A: Attempt>(what: &str, mut attempt: impl AsyncFnMut() -> A) -> A::Value {
     use tokio::time::{Instant, sleep, timeout_at};
 
     let wait_start = Instant::now();

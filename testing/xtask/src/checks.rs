@@ -39,6 +39,12 @@ fn gate() -> Vec<Step> {
         Step::new("cut-over", "mirror --quick").at(System, Second).needs(PYTHON),
         Step::new("keys", "encryption --quick").at(System, Second).needs(PYTHON),
         Step::task("accounts").at(System, Second).needs(PYTHON),
+        Step::task("first-steps").at(System, First).needs(&[
+            debian::PYTHON,
+            debian::KCAT,
+            debian::CURL,
+            debian::IP,
+        ]),
         Step::task("simulation").at(System, Idle),
         Step::task("mirror-simulation").at(System, Idle),
     ]

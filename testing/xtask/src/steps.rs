@@ -347,19 +347,22 @@ pub(crate) enum Simulator {
     Tested,
     /// The profile `simulation`. It takes minutes to compile, and is for hundreds of seeds.
     Optimized,
+    /// The profile `release`. No assertion of the product fails there before a checker can report a defect.
+    WithoutAssertions,
 }
 
 impl Simulator {
     /// Builds the simulator `name`.
     fn built(self, workspace: &Workspace, name: &str) -> Result<Program> {
-        match self {
-            Self::Tested => built(workspace, name),
-            Self::Optimized => {
-                let packages = ["--package=tidelog-sim", "--package=tidelog-sim-mirror"];
-                workspace.run(&cargo(["build", "--locked", "--profile=simulation"]).arguments(packages))?;
-                Ok(Program::new(workspace.target.join("simulation").join(name)))
-            }
-        }
+        let profile = match self {
+            Self::Tested => return built(workspace, name),
+            Self::Optimized => "simulation",
+            Self::WithoutAssertions => "release",
+        };
+
+        let packages = ["--package=tidelog-sim", "--package=tidelog-sim-mirror"];
+        workspace.run(&cargo(["build", "--locked", "--profile", profile]).arguments(packages))?;
+        Ok(Program::new(workspace.target.join(profile).join(name)))
     }
 }
 
@@ -384,9 +387,9 @@ pub(crate) fn crash_states(workspace: &Workspace, arguments: &[OsString]) -> Res
 
 /// Switches on one seeded defect at a time, until the simulation detects it. Tests catch the others.
 pub(crate) fn defects(workspace: &Workspace) -> Result<()> {
-    let of_one_cluster =
-        workspace.run(&Simulator::Optimized.built(workspace, "tidelog-sim")?.arguments(["--defects"]));
-    of_one_cluster.and(mirror_simulation(workspace, Simulator::Optimized, &["--defects".into()]))
+    let simulator = Simulator::WithoutAssertions;
+    let of_one_cluster = workspace.run(&simulator.built(workspace, "tidelog-sim")?.arguments(["--defects"]));
+    of_one_cluster.and(mirror_simulation(workspace, simulator, &["--defects".into()]))
 }
 
 /// Runs the engine's soak test on files below the target directory.

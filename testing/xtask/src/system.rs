@@ -61,6 +61,7 @@ pub(crate) const TASKS: &[Task] = &[
     task("kafka-differences", Kind::Serial, "differences", "compare answers with Apache Kafka: --seed, --sequences"),
     task("kafka-suite", Kind::Parallel(5), "kafka/test_librdkafka.py", "run librdkafka's own tests"),
     task("accounts", Kind::Serial, "conditions/test_accounts.py", "let the examples in Rust and Python compete under `tidelog dev`"),
+    task("first-steps", Kind::Serial, "pages", "run the commands of README and of \"A first cluster\" as they are printed"),
     task("linearizability", Kind::Serial, "conditions/test_counter.py", "raise a counter over all front-ends while leaders are killed"),
     task("mirror", Kind::Parallel(4), "mirror", "move clients between two clusters; --quick only the story of the gate"),
     task("encryption", Kind::Serial, "encryption", "enable, rotate and retire keys, and search all files; --quick for the gate"),

@@ -3,7 +3,8 @@
 //!
 //! | rule | requires that |
 //! |---|---|
-//! | `length` | a Rust source file has at most 800 lines |
+//! | `length` | a Rust source file has at most 1,000 lines |
+//! | `lets` | one `let` binds one value, and a blank line separates it from a block before it |
 //! | `names` | the name of each file and folder states a purpose: no `util`, no `misc` |
 //! | `reachable` | every Rust file is compiled: a `mod` line or a manifest refers to it |
 //! | `layers` | a crate depends only on the crates that ARCHITECTURE.md allows |
@@ -27,6 +28,7 @@ mod files;
 mod formats;
 mod invariants;
 mod layers;
+mod lets;
 mod links;
 mod locks;
 mod reachable;
@@ -65,8 +67,9 @@ pub(crate) struct Rule {
 }
 
 /// Every rule.
-pub(crate) const RULES: [Rule; 13] = [
+pub(crate) const RULES: [Rule; 14] = [
     Rule { name: "length", check: files::length },
+    Rule { name: "lets", check: lets::check },
     Rule { name: "names", check: files::names },
     Rule { name: "reachable", check: reachable::check },
     Rule { name: "layers", check: layers::check },

@@ -15,8 +15,8 @@ use serde_json::json;
 use tidelog_archive::{Archive, BackupName};
 use tidelog_client::Client;
 use tidelog_operations::OperationError;
-use tidelog_operations::backup::list::{Listed, ListedBackup, ListedPartition, list};
-use tidelog_operations::backup::{self, Options, Taken, schedule};
+use tidelog_operations::backup::list::{BackupList, ListedBackup, ListedPartition, list};
+use tidelog_operations::backup::{self, BackupSummary, Options, schedule};
 use tidelog_wire::ids::{LogId, Partition};
 
 use crate::confirm::{Consent, Question, fact};
@@ -58,8 +58,8 @@ struct Take {
     /// Name of the backup: up to 40 lower-case letters, digits, `-` and `.`. Default: the time in UTC.
     #[arg(long, value_name = "NAME", value_parser = manual_name)]
     name: Option<BackupName>,
-    /// Only this channel, with its cursors, offsets, share groups and their dead-letter channels. Can be repeated.
-    /// Default: the whole cluster.
+    /// Backs up only this channel, with its cursors, offsets, share groups and their dead-letter channels.
+    /// Can be repeated. Default: the whole cluster.
     #[arg(long = "channel", value_name = "NAME", value_parser = channel_name)]
     channels: Vec<String>,
     /// The cluster deletes the backup at this age, such as 12h or 30d. Until then the archive keeps its records,
@@ -70,7 +70,7 @@ struct Take {
     /// objects, but not changed bytes.
     #[arg(long)]
     quick: bool,
-    /// Longest time without progress.
+    /// Gives up after this many seconds without progress.
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     wait_seconds: u64,
 }
@@ -159,7 +159,7 @@ async fn take(
     let name = name.map_or_else(|| default_name(seed), |name| name.to_string());
     let options = Options { name: name.clone(), channels, keep, reads_back: !quick, timeout, seed };
     let bar = Bar(progress::steps(0, "saving groups"));
-    let Taken { cluster, channels } = backup::take(&online::admin(client), options, &bar).await?;
+    let BackupSummary { cluster, channels } = backup::take(&online::admin(client), options, &bar).await?;
     let mut rows = Vec::new();
     let mut partitions = Vec::new();
 
@@ -187,7 +187,7 @@ fn default_name(seed: u64) -> String {
     format!("{day}-{time}-{:04x}", seed & 0xffff)
 }
 
-impl Answer for Listed {
+impl Answer for BackupList {
     fn text(&self) -> String {
         let backups = self.backups.iter().map(|backup| {
             let offsets: u64 = backup

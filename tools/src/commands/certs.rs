@@ -38,7 +38,7 @@ pub(crate) enum Certs {
     },
     /// Issues a certificate for a node or a client.
     Issue(CertsIssue),
-    /// Issues a certificate for Kafka clients or one of their users.
+    /// Issues a certificate that a node shows to Kafka clients, or a certificate for a Kafka user.
     ///
     /// Kafka clients compare the name in a certificate with the host that they connect to. So these
     /// certificates need an authority of their own. The first use creates it in DIR: give ca.pem to

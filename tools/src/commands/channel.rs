@@ -19,7 +19,7 @@ use tidelog_wire::ids::Offset;
 use tokio::time::{Duration, Instant};
 
 use crate::arguments::Channel;
-use crate::commands::cluster::settle::{self, Look};
+use crate::commands::cluster::settle::{self, ChangeState};
 use crate::commands::status::view::partition_table;
 use crate::commands::{status, transaction};
 use crate::confirm::Consent;
@@ -259,7 +259,7 @@ async fn await_replicas(client: &Client, name: &str, count: u32, seconds: u64) -
     let look = async || {
         let found = client.admin().replica_progress(name).await?;
         let is_done = found.replicas == count && found.partitions_done == found.partitions;
-        Ok(if is_done { Look::Complete(()) } else { Look::Missing(replication(found)) })
+        Ok(if is_done { ChangeState::Complete(()) } else { ChangeState::Missing(replication(found)) })
     };
     settle::poll("changing the channel", seconds, look).await
 }
@@ -269,9 +269,9 @@ fn replication(ReplicaProgress { replicas, partitions, partitions_done }: Replic
 }
 
 /// The channels that take no records of clients, each with its mirror. `None` if they are unknown.
-struct Unwritable(Option<BTreeMap<String, Option<String>>>);
+struct UnwritableChannels(Option<BTreeMap<String, Option<String>>>);
 
-impl Unwritable {
+impl UnwritableChannels {
     async fn ask(client: &Client) -> Self {
         Self(match tokio::time::timeout(STARTS_WITHIN, client.admin().unwritable_channels()).await {
             Ok(Ok(all)) => Some(all.into_iter().collect()),
@@ -311,7 +311,7 @@ async fn describe(
         (String::new(), json!({ "name": name }), None)
     } else {
         let (unwritable, replicas, channel, held, starts) = tokio::join!(
-            Box::pin(Unwritable::ask(client)),
+            Box::pin(UnwritableChannels::ask(client)),
             Box::pin(tokio::time::timeout(STARTS_WITHIN, client.admin().replica_progress(name))),
             Box::pin(status::channel(client, name)),
             Box::pin(transaction::held(client, name)),
@@ -469,7 +469,7 @@ async fn list(client: &Client, output: &Output) -> Result<()> {
     let (metadata, usage, unwritable) = tokio::join!(
         Box::pin(client.metadata(None)),
         Box::pin(client.admin().channel_usage()),
-        Box::pin(Unwritable::ask(client))
+        Box::pin(UnwritableChannels::ask(client))
     );
     let warning = usage.as_ref().err().map(|error| format!("sizes and rates are unknown: {error}"));
     let mut usage: BTreeMap<String, ChannelUsage> =

@@ -31,7 +31,7 @@ use crate::output::Output;
 use crate::signals::interrupted;
 use format::Format;
 use printer::Printer;
-use reading::{Chunk, Extent, Reading, Source, WAIT, joined};
+use reading::{ChannelReader, Chunk, Extent, Source, WAIT, joined};
 
 /// Limit of answers that wait to be printed, over all partitions.
 const ANSWERS_WAITING: usize = 4;
@@ -42,7 +42,7 @@ const AFTER_INTERRUPT: Duration = Duration::from_secs(1);
 
 /// Why printing has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ended {
+enum EndReason {
     /// No more records come.
     Read,
     /// The requested number is reached, or nothing reads the output any more.
@@ -74,7 +74,7 @@ pub(crate) async fn run(consume: Consume, client: &Client, output: &Output) -> R
     let uncommitted = consume.uncommitted;
     let options = ConsumerOptions { max_wait, node, uncommitted, ..ConsumerOptions::default() };
     let reading =
-        Reading::new(client.clone(), info.name.clone(), options, sources(&consume, &info, &committed)?);
+        ChannelReader::new(client.clone(), info.name.clone(), options, sources(&consume, &info, &committed)?);
     let format = Format::of(output.is_json(), consume.headers);
     let mut printer = Printer::of_standard_output(format, consume.max, consume.group.is_some())?;
     let mut group = consume.group.map(|name| Committer { client, name, due: Instant::now() + COMMIT_EVERY });
@@ -97,13 +97,13 @@ pub(crate) async fn run(consume: Consume, client: &Client, output: &Output) -> R
     };
     let ended = tokio::select! {
         ended = Box::pin(print(received, &mut printer, group.as_mut(), output)) => ended,
-        signal = &mut signal => signal.map(|()| Ended::Interrupted).map_err(|source| CliError::Runtime { source }),
+        signal = &mut signal => signal.map(|()| EndReason::Interrupted).map_err(|source| CliError::Runtime { source }),
     };
     let read = match ended {
-        Ok(Ended::Read) => joined(task.await),
+        Ok(EndReason::Read) => joined(task.await),
         // The reader was ahead, so its errors do not matter.
-        Ok(Ended::Enough) => Ok(()),
-        Ok(Ended::Interrupted) => {
+        Ok(EndReason::Enough) => Ok(()),
+        Ok(EndReason::Interrupted) => {
             // Avoids a part of a record at the end of the output, unless its reader stalls.
             drop(timeout(AFTER_INTERRUPT, printer.finish_write()).await);
             if consume.follow { reading.check_all_read() } else { Err(CliError::Interrupted) }
@@ -138,7 +138,11 @@ fn sources(
             continue;
         }
         if let Some(node) = consume.node.map(NodeId).filter(|node| !found.replicas.contains(node)) {
-            return Err(CliError::NoReplica { log: found.log, node });
+            return Err(CliError::NoReplica {
+                channel: info.name.clone(),
+                partition: found.log.partition,
+                node,
+            });
         }
 
         let start = committed.get(&found.log).copied().map_or(consume.from, Start::Offset);
@@ -166,7 +170,7 @@ async fn print(
     printer: &mut Printer,
     mut group: Option<&mut Committer<'_>>,
     output: &Output,
-) -> Result<Ended> {
+) -> Result<EndReason> {
     let mut ended = None;
     loop {
         let step = async {
@@ -194,7 +198,7 @@ async fn print(
 
 enum Step {
     Done,
-    Ended(Ended),
+    Ended(EndReason),
 }
 
 /// Writes the next piece of the output, or takes the next chunk. Cancelling it loses nothing.
@@ -207,10 +211,10 @@ async fn advance(
         return Ok(Step::Done);
     }
     if printer.has_enough() {
-        return Ok(Step::Ended(Ended::Enough));
+        return Ok(Step::Ended(EndReason::Enough));
     }
 
-    let Some(chunk) = received.recv().await else { return Ok(Step::Ended(Ended::Read)) };
+    let Some(chunk) = received.recv().await else { return Ok(Step::Ended(EndReason::Read)) };
     output.set_answered();
     printer.accept(chunk);
     Ok(Step::Done)

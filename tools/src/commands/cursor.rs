@@ -73,7 +73,13 @@ pub(crate) async fn run(cursor: Cursor, client: &Client, output: &Output) -> Res
         }
         Cursor::Get { place, name } => match client.cursor(&place.channel, log, &name).await? {
             Some(offset) => place.show(&name, Some(offset), output),
-            None => return Err(CliError::NoCursor { log, name }),
+            None => {
+                return Err(CliError::NoCursor {
+                    channel: place.channel.clone(),
+                    partition: log.partition,
+                    name,
+                });
+            }
         },
         Cursor::List { place } => {
             let cursors = client.cursors(&place.channel, log).await?;

@@ -37,7 +37,7 @@ use crate::commands::produce::{Chunks, Summary};
 use crate::commands::status;
 use crate::error::{CliError, Result};
 use crate::files;
-use crate::local::{self, Ending, Layout, Shape};
+use crate::local::{self, Layout, Shape, StopMethod};
 use crate::online::{self, Timeouts};
 use crate::output::{Answer, Output};
 use crate::progress::{self, interrupted_or};
@@ -227,7 +227,7 @@ impl Run {
         // An election may be in progress.
         let node = next_leader(client, None).await?;
         let process = layout.process(node.get());
-        process.signal(Ending::Kill)?;
+        process.signal(StopMethod::Kill)?;
 
         let kill = Kill { node, at: started.elapsed(), acknowledged: *acknowledged.borrow() };
         process.end(TIMEOUT.as_secs()).await?;

@@ -53,7 +53,8 @@ pub(crate) struct Dev {
     /// Port for Kafka clients. Node i uses K+i. Default: 9092, or a free one with a command or with `--base-port 0`.
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u16).range(1..=65_500))]
     kafka_port: Option<u16>,
-    /// First of the other ports: node i serves HTTP on P+10i+3. 0 chooses free ports. Default: 7400, or 0 with a command.
+    /// First port P for everything but Kafka: node i serves HTTP on P+10i+3. 0 chooses free ports. Default:
+    /// 7400, or 0 with a command.
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(0..=65_300))]
     base_port: Option<u16>,
     #[command(flatten)]

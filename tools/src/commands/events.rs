@@ -32,7 +32,8 @@ const CUT_OFF: &str = "no node with a majority answers, so newer events may be m
 
 #[derive(Debug, Args)]
 pub(crate) struct Events {
-    /// Then prints each new event, until Ctrl-C. With --json, each is an object on a line of its own.
+    /// Prints each new event after the past ones, until Ctrl-C. With --json, each is an object on a line of
+    /// its own.
     #[arg(long, short)]
     follow: bool,
     /// Shows only events of these kinds. Can be repeated.
@@ -66,7 +67,7 @@ impl Answer for Event {
 
 impl Answer for EventPage {
     fn text(&self) -> String {
-        let dropped = (self.dropped > 0).then(|| Dropped { dropped: self.dropped }.text());
+        let dropped = (self.dropped > 0).then(|| DroppedEvents { dropped: self.dropped }.text());
         let none = self.events.is_empty().then(|| "no events".to_owned());
         let lines = dropped.into_iter().chain(self.events.iter().map(Answer::text)).chain(none);
         lines.collect::<Vec<_>>().join("\n")
@@ -75,11 +76,11 @@ impl Answer for EventPage {
 
 /// Events of any kind that the cluster no longer keeps.
 #[derive(Serialize)]
-struct Dropped {
+struct DroppedEvents {
     dropped: u64,
 }
 
-impl Answer for Dropped {
+impl Answer for DroppedEvents {
     fn text(&self) -> String {
         format!("({} earlier events were dropped: the cluster keeps only the newest ones)", self.dropped)
     }
@@ -170,7 +171,7 @@ async fn follow(
 ) -> Result<()> {
     loop {
         let mut shown = page.events.iter().filter(|event| flags.shows(event));
-        let is_read = page.dropped == 0 || output.stream(&Dropped { dropped: page.dropped });
+        let is_read = page.dropped == 0 || output.stream(&DroppedEvents { dropped: page.dropped });
         if !is_read || !shown.all(|event| output.stream(event)) {
             return Ok(());
         }

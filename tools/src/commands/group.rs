@@ -33,26 +33,27 @@ const ASKED_AT_ONCE: usize = 64;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Group {
     /// Lists all consumer groups with their lag: unread records, and the age of the oldest one. Then lists the
-    /// share groups with the numbers of their queues.
+    /// share groups with the record counts of their queues.
     List,
     /// Shows the members of a consumer group, and for each partition how many records it is behind.
     ///
     /// For a share group, shows its settings, and for each queue its unfinished, accepted, dead and removed records.
     Describe {
-        /// Name of the group.
+        /// Name of the consumer group or share group.
         name: String,
     },
-    /// Moves a group to other offsets. Without --apply, only shows the new offsets.
+    /// Moves a consumer group or share group to other offsets. Without --apply, only shows the new offsets.
     ///
     /// The group must have no members, because they would commit their own offsets again. A share group
     /// must have no locked or dead records either. It forgets its retries and delivery counts.
     Reset(Reset),
-    /// Deletes a group with its offsets or queues, or all unused consumer groups. A group with members stays.
+    /// Deletes a consumer group or share group, or all unused consumer groups. It deletes their offsets or
+    /// queues too. A group with members is not deleted.
     Delete {
-        /// Name of the group.
+        /// Name of the consumer group or share group.
         #[arg(required_unless_present = "empty", conflicts_with_all = ["empty", "prefix", "apply"])]
         name: Option<String>,
-        /// All consumer groups without members. Without --apply, only shows them.
+        /// Selects all consumer groups without members. Without --apply, only shows them.
         #[arg(long)]
         empty: bool,
         /// With --empty: only those whose names begin with this text.
@@ -66,16 +67,16 @@ pub(crate) enum Group {
     },
     /// Changes the settings of a share group.
     ///
-    /// Creates a missing group as `tidelog work` does, with the channel dlq.GROUP for its dead letters.
+    /// Creates a missing share group as `tidelog work` does, with the channel dlq.GROUP for its dead letters.
     Configure(queues::Configure),
     /// Lists the dead letters of a share group, each with its reason, exit code and error output.
     DeadLetters(dead_letters::List),
     /// Puts the records of a share group's dead letters back into their queues: all, or the selected ones.
     ///
-    /// Each leaves the list of dead letters, so a second run repeats none. Exits with 1 if a record is gone, or if
-    /// a queue has no leader or no space.
+    /// A retried record leaves the list of dead letters, so a second run does not retry it again. Exits with
+    /// 1 if a record is gone, or if a queue has no leader or is full.
     Retry(dead_letters::Selection),
-    /// Lets the queues of a share group forget dead letters. Nobody can retry them afterwards.
+    /// Discards dead letters of a share group. Nobody can retry them afterwards.
     ///
     /// The dead-letter channel stays as it is.
     Discard(dead_letters::Discard),
@@ -83,7 +84,7 @@ pub(crate) enum Group {
 
 #[derive(Debug, Args)]
 pub(crate) struct Reset {
-    /// Name of the group.
+    /// Name of the consumer group or share group.
     name: String,
     /// Where the group continues: `earliest`, `latest`, an offset, or a time, as for `consume --from`.
     /// An offset outside of a partition is replaced by the nearest one inside.

@@ -30,18 +30,18 @@ const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub(crate) struct HealthFlags {
-    /// Acknowledges the loss with this number first, so that the verdict no longer shows it. It brings no
-    /// record back.
+    /// Acknowledges the data loss with this number, so that the health verdict no longer shows it. This
+    /// restores no record.
     #[arg(long, value_name = "N")]
     pub(crate) acknowledge: Option<u64>,
-    /// Waits this long until the cluster is healthy, then prints the last verdict.
+    /// Waits up to this long for the cluster to become healthy, then prints the last verdict.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(0..=86_400))]
     wait: Option<u64>,
-    /// Succeeds if a node may be restarted, also while a disk fills slowly or the archive is behind.
+    /// Succeeds if it is safe to restart a node, even while a disk fills slowly or the archive is behind.
     #[arg(long)]
     for_restart: bool,
-    /// Asks with the certificate of the node that has this configuration. Without a profile, the default is
-    /// TIDELOG_CONFIG or /etc/tidelog/config.toml.
+    /// Connects with the certificate of the node that has this configuration file. Without a profile, the
+    /// default is TIDELOG_CONFIG or /etc/tidelog/config.toml.
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with = "acknowledge")]
     pub(crate) config: Option<PathBuf>,
 }
@@ -109,14 +109,14 @@ impl Serialize for Verdict {
 }
 
 #[derive(Serialize)]
-struct Shown<'a> {
+struct VerdictOutput<'a> {
     #[serde(flatten)]
     verdict: &'a Verdict,
     #[serde(skip_serializing_if = "Option::is_none")]
     acknowledged: Option<u64>,
 }
 
-impl Answer for Shown<'_> {
+impl Answer for VerdictOutput<'_> {
     fn text(&self) -> String {
         let acknowledged = self.acknowledged.map(|loss| format!("acknowledged loss {loss}\n\n"));
         let verdict = self.verdict.health().map_or_else(|_| self.verdict.summary(), text::verdict);
@@ -145,7 +145,7 @@ pub(crate) async fn run(flags: HealthFlags, profile: Option<&Path>, output: &Out
         Err(error) => return Err(error),
     };
 
-    output.print(&Shown { verdict: &verdict, acknowledged: acknowledge });
+    output.print(&VerdictOutput { verdict: &verdict, acknowledged: acknowledge });
     match verdict.health() {
         Ok(health) if is_good(health) => Ok(()),
         Ok(health) => Err(CliError::NotHealthy { level: health.level }),

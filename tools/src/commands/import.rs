@@ -19,14 +19,17 @@ use std::sync::Arc;
 use clap::{Args, ValueEnum, ValueHint};
 use serde::Serialize;
 use tidelog_client::{Client, ClientError};
-use tidelog_operations::import::{self, Choices, ImportedChannel, ImportedLog, Skipped, Source, Unproven};
-use tidelog_operations::{OperationError, Positioned};
+use tidelog_operations::import::{
+    self, Choices, ImportedChannel, ImportedLog, SkippedPart, Source, UnprovenPolicy,
+};
+use tidelog_operations::{CopiedPositions, OperationError};
 use tidelog_wire::ids::Generation;
 
 use crate::commands::produce::syntax::{Format, Input, refuse_if};
 use crate::error::{CliError, Result};
+use crate::log_names::on_disk;
 use crate::output::{Answer, Failure, Output, row, table};
-use crate::owners::KeepOwner;
+use crate::owners::OwnerKeepingStorage;
 use crate::progress::{self, Bar};
 use crate::values::channel_name;
 use crate::{doctor, files, online};
@@ -41,15 +44,16 @@ pub(crate) struct Import {
     /// if several nodes have the partitions of the channel. Of several copies of a partition, the newest is used.
     #[arg(long = "data-dir", value_name = "DIR", value_hint = ValueHint::DirPath, conflicts_with_all = ["Input", "partition"])]
     data_dirs: Vec<PathBuf>,
-    /// Which channel of the directories to import. Default: the one with this name, or the only one.
+    /// Generation of the channel to import: the number G in DATA/logs/G. Default: the one with this name, or
+    /// the only one.
     #[arg(long, value_name = "G", requires = "data_dirs")]
     generation: Option<u64>,
     /// Skips damaged ranges and missing records, and lists them. Without this flag, they stop the import.
     /// First check whether a copy can repair them (`tidelog segment repair`).
     #[arg(long, requires = "data_dirs")]
     skip_damaged: bool,
-    /// What to do with the last records of a killed node, whose commit no checkpoint proves. The result lists them.
-    /// Without this flag, they stop the import before it begins.
+    /// What to do with the last records of a killed node, if no checkpoint proves that they were committed.
+    /// The result lists them. Without this flag, they stop the import before it begins.
     #[arg(long, value_name = "CHOICE", value_enum, requires = "data_dirs")]
     unproven: Option<UnprovenChoice>,
     #[command(flatten)]
@@ -78,11 +82,11 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
     }
 
     let dirs = data_dirs.iter().map(|dir| files::absolute(dir)).collect::<Result<_>>()?;
-    let source = Source::open(Arc::new(KeepOwner), dirs, doctor::uncovered)?;
+    let source = Source::open(Arc::new(OwnerKeepingStorage), dirs, doctor::uncovered)?;
     let generation = generation.map(Generation);
     let unproven = unproven.map(|choice| match choice {
-        UnprovenChoice::Take => Unproven::Take,
-        UnprovenChoice::Omit => Unproven::Omit,
+        UnprovenChoice::Take => UnprovenPolicy::Take,
+        UnprovenChoice::Omit => UnprovenPolicy::Omit,
     });
     let choices = Choices { skip_damaged, unproven };
     let admin = online::admin(client);
@@ -101,7 +105,7 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
     let is_partial = !channel.positions.failed_groups.is_empty();
     let error = is_partial.then(|| CliError::PartlyImported { channel: channel.channel.clone() });
     let failure = error.as_ref().map(|error| Failure::new(error, error.outcome()));
-    output.print(&Imported { channel, failure });
+    output.print(&ImportReport { channel, failure });
     error.map_or(Ok(()), Err)
 }
 
@@ -111,14 +115,14 @@ async fn is_missing(client: &Client, channel: &str) -> bool {
 
 /// The result of an import from data directories. It has failed if a group was not copied.
 #[derive(Debug, Serialize)]
-struct Imported {
+struct ImportReport {
     #[serde(flatten)]
     channel: ImportedChannel,
     #[serde(flatten)]
     failure: Option<Failure>,
 }
 
-impl Answer for Imported {
+impl Answer for ImportReport {
     fn text(&self) -> String {
         let ImportedChannel { channel, partitions, positions, skipped, aborted, warnings } = &self.channel;
         let rows = partitions.iter().map(|log| {
@@ -126,7 +130,7 @@ impl Answer for Imported {
             row(&[&log.partition, &log.from, &start, &end, &end.saturating_sub(log.resumed_at), &log.chain])
         });
         let head = ["partition", "source", "start", "end", "new offsets", "chain"];
-        let Positioned { cursors, consumer_groups, queues, failed_groups } = positions;
+        let CopiedPositions { cursors, consumer_groups, queues, failed_groups } = positions;
         let notes = queues.queue_notes.iter().map(|note| format!("\nnote: {note}"));
         let failed: String =
             failed_groups.iter().map(|failed| format!("\nnot copied: {failed}")).chain(notes).collect();
@@ -147,12 +151,12 @@ impl Answer for Imported {
     }
 }
 
-fn skipped_line(Skipped { log, offsets, file, why }: &Skipped) -> String {
+fn skipped_line(SkippedPart { log, offsets, file, why }: &SkippedPart) -> String {
     let lost = offsets.map(|[start, end]| format!(", offsets {start}..{end}")).unwrap_or_default();
-    format!("\nskipped: log {log}{lost}: {}: {why}", file.display())
+    format!("\nskipped: {}{lost}: {}: {why}", on_disk(log), file.display())
 }
 
 fn unproven_line(log: &ImportedLog) -> Option<String> {
     let [start, end] = log.unproven?;
-    Some(format!("\ntaken: log {}, offsets {start}..{end}: their commit is not proven", log.from))
+    Some(format!("\ntaken: {}, offsets {start}..{end}: their commit is not proven", on_disk(&log.from)))
 }

@@ -36,8 +36,8 @@ pub(crate) enum Keys {
     },
     /// Encrypts all new records of all channels. You cannot undo that.
     ///
-    /// Every member must run, and have the master key. Older records stay plain until retention removes them. You can
-    /// interrupt and repeat the command.
+    /// Every member must run, and have the master key. Older records stay unencrypted until retention removes
+    /// them. You can interrupt and repeat the command.
     Enable {
         /// Id of the master key. Default: the first key of a node.
         #[arg(long, value_name = "ID")]
@@ -52,11 +52,11 @@ pub(crate) enum Keys {
         #[arg(long, value_name = "ID")]
         to: MasterKeyId,
     },
-    /// Shows what needs each master key, and which records and backups are still plain.
+    /// Shows what depends on each master key, and which records and backups are still unencrypted.
     ///
     /// Exits with 3 if a node or the archive could not be examined, and with 4 while a change is unfinished.
     Status,
-    /// Checks that you may destroy a master key, and lets the cluster never use it again.
+    /// Checks that you may destroy a master key, and stops the cluster from ever using it again.
     ///
     /// Refuses while a live channel or a member needs the key. Names the deleted channels that nobody can restore
     /// without it.

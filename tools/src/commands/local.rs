@@ -12,7 +12,7 @@ use crate::commands::cluster::copies;
 use crate::commands::cluster::copies::Change;
 use crate::error::{CliError, Result};
 use crate::files;
-use crate::local::{self, Ending, Layout, Shape, Stopped, Until};
+use crate::local::{self, Layout, RestartGoal, Shape, StopMethod, StopOutcome};
 use crate::online::{self, Timeouts};
 use crate::output::{Output, or_dash, row, table, with};
 use crate::progress;
@@ -108,13 +108,13 @@ fn show_nodes(layout: &Layout, started: &[u64], output: &Output) -> Result<()> {
 }
 
 /// The outcome in JSON.
-fn outcome(stopped: Stopped) -> &'static str {
+fn outcome(stopped: StopOutcome) -> &'static str {
     match stopped {
-        Stopped::NotRunning => "was_not_running",
-        Stopped::Gracefully => "stopped",
-        Stopped::Killed => "killed",
-        Stopped::StillRunning => "still_running",
-        Stopped::Unrecorded => "runs_unrecorded",
+        StopOutcome::NotRunning => "was_not_running",
+        StopOutcome::Gracefully => "stopped",
+        StopOutcome::Killed => "killed",
+        StopOutcome::StillRunning => "still_running",
+        StopOutcome::Unrecorded => "runs_unrecorded",
     }
 }
 
@@ -126,7 +126,7 @@ pub(crate) async fn down(down: Down, output: &Output) -> Result<()> {
     let nodes: Vec<_> = outcomes.map(|(id, outcome)| json!({ "id": id, "outcome": outcome })).collect();
     output.show(&lines.collect::<Vec<_>>().join("\n"), &json!({ "nodes": nodes }));
     local::check_stopped(&stopped, down.wait_seconds)?;
-    match stopped.iter().find(|(_, stopped)| *stopped == Stopped::Unrecorded) {
+    match stopped.iter().find(|(_, stopped)| *stopped == StopOutcome::Unrecorded) {
         Some((node, _)) => Err(Layout::existing(&down.dir)?.process(*node).unrecorded()),
         None => Ok(()),
     }
@@ -134,7 +134,7 @@ pub(crate) async fn down(down: Down, output: &Output) -> Result<()> {
 
 pub(crate) async fn restart_node(restart: RestartNode, output: &Output) -> Result<()> {
     let server = server_program(&restart.local.server, Some(&restart.local.dir))?;
-    let ending = if restart.kill { Ending::Kill } else { Ending::Graceful };
+    let ending = if restart.kill { StopMethod::Kill } else { StopMethod::Graceful };
     let dir = restart.local.dir;
     let node = restart.node;
     if !restart.force {
@@ -142,7 +142,7 @@ pub(crate) async fn restart_node(restart: RestartNode, output: &Output) -> Resul
     }
 
     let (until, state) =
-        if restart.no_wait { (Until::Answering, "running") } else { (Until::Ready, "ready") };
+        if restart.no_wait { (RestartGoal::Answering, "running") } else { (RestartGoal::Ready, "ready") };
     let restarting =
         local::restart_node(&dir, node, ending, until, &server, restart.local.server.wait_seconds);
     let stopped = progress::during("waiting until the node is ready again", restarting).await?;

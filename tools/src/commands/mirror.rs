@@ -16,28 +16,28 @@ use tidelog_client::Client;
 use tidelog_messages::protocol::{
     CopyState, JobOutcome, MirrorLag, MirrorRequest, MirrorState, MirrorStatus, TailDestination,
 };
-use tidelog_operations::mirror::{self, Promoted};
+use tidelog_operations::mirror::{self, PromotionOutcome};
 use tidelog_wire::ids::TimestampMs;
 
-use crate::commands::cluster::settle::{self, Look};
+use crate::commands::cluster::settle::{self, ChangeState};
 use crate::confirm::{self, Consent};
 use crate::error::{CliError, Result};
 use crate::online;
 use crate::output::{Output, with};
 use crate::progress::{self, Bar};
-use arguments::{Definition, Failover, Mirror, Named, Selection, Status};
+use arguments::{Definition, Failover, Mirror, NameArgument, Selection, Status};
 
 pub(crate) async fn run(command: Mirror, client: &Client, output: &Output) -> Result<()> {
     match command {
         Mirror::Plan(definition) => plan(definition, client, output).await,
         Mirror::Create(definition) => create(definition, client, output).await,
         Mirror::Status(asked) => Box::pin(status(asked, client, output)).await,
-        Mirror::Pause(Named { name }) => pause(name, true, client, output).await,
-        Mirror::Resume(Named { name }) => pause(name, false, client, output).await,
+        Mirror::Pause(NameArgument { name }) => pause(name, true, client, output).await,
+        Mirror::Resume(NameArgument { name }) => pause(name, false, client, output).await,
         Mirror::Recopy { name, topics, accept_loss, consent } => {
             Box::pin(recopy(name, topics, accept_loss, consent, client, output)).await
         }
-        Mirror::Verify(Named { name }) => Box::pin(verify(name, client, output)).await,
+        Mirror::Verify(NameArgument { name }) => Box::pin(verify(name, client, output)).await,
         Mirror::Promote { selection, wait } => promote(selection, wait, client, output).await,
         Mirror::Failover(asked) => failover(asked, client, output).await,
         Mirror::Failback { name, wait } => Box::pin(failback(name, wait, client, output)).await,
@@ -81,10 +81,10 @@ async fn status(asked: Status, client: &Client, output: &Output) -> Result<()> {
     let begun = OnceCell::new();
     if let Some(seconds) = asked.wait {
         let look = async || {
-            let Some(found) = ask(false).await?.pop() else { return Ok(Look::Complete(())) };
+            let Some(found) = ask(false).await?.pop() else { return Ok(ChangeState::Complete(())) };
             let is_over =
                 has_all_of(&found, *begun.get_or_init(|| found.time)) || found.lag.state == CopyState::Halted;
-            Ok(if is_over { Look::Complete(()) } else { Look::Missing(text::lag(found.lag)) })
+            Ok(if is_over { ChangeState::Complete(()) } else { ChangeState::Missing(text::lag(found.lag)) })
         };
         match settle::poll("copying", seconds.into(), look).await {
             Ok(()) | Err(CliError::NotSettled { .. }) => {}
@@ -234,11 +234,11 @@ async fn promote(selection: Selection, seconds: u64, client: &Client, output: &O
     let promoted = mirror::promote(&admin, &name, &topics, Duration::from_secs(seconds));
     let promoted = progress::during("checking that nothing is left behind", promoted).await?;
     match promoted {
-        Promoted::Done(status) => {
+        PromotionOutcome::Done(status) => {
             output.show(&text::promotion(&status), &json!(status));
             Ok(())
         }
-        Promoted::Refused { problems, more } => {
+        PromotionOutcome::Refused { problems, more } => {
             let mut lines = text::problems("obstacle", &problems);
             lines.extend((more > 0).then(|| format!("and {more} more")));
             output.show(&lines.join("\n"), &json!({ "obstacles": problems, "more": more }));

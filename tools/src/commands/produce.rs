@@ -82,7 +82,7 @@ pub(crate) struct Shape {
     pub(crate) is_copy: bool,
 }
 
-pub(crate) struct Sent {
+pub(crate) struct ProduceOutcome {
     pub(crate) summary: Summary,
     /// Why some records were not acknowledged.
     pub(crate) failure: Option<CliError>,
@@ -115,10 +115,11 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
         send(client, &produce.channel, Shape { is_copy, ..produce.shape.clone() }, chunks, counted).await
     };
 
-    let Sent { mut summary, failure } = Box::pin(sent).await.unwrap_or_else(|failure| Sent {
-        summary: Summary { seconds: started.elapsed().as_secs_f64(), ..Summary::default() },
-        failure: Some(failure),
-    });
+    let ProduceOutcome { mut summary, failure } =
+        Box::pin(sent).await.unwrap_or_else(|failure| ProduceOutcome {
+            summary: Summary { seconds: started.elapsed().as_secs_f64(), ..Summary::default() },
+            failure: Some(failure),
+        });
     bar.finish_and_clear();
 
     let outcome = if summary.has_unknown { Outcome::Unknown } else { Outcome::NotCommitted };
@@ -148,7 +149,7 @@ async fn has_setting(client: &Client, channel: &str, name: &str, value: &str) ->
 /// on disk, each time it increases.
 ///
 /// # Errors
-/// Only errors before the first record. Later errors are in [`Sent::failure`], next to the number
+/// Only errors before the first record. Later errors are in [`ProduceOutcome::failure`], next to the number
 /// of acknowledged records.
 pub(crate) async fn send(
     client: &Client,
@@ -156,7 +157,7 @@ pub(crate) async fn send(
     shape: Shape,
     chunks: Chunks,
     acknowledged: impl FnMut(u64),
-) -> Result<Sent> {
+) -> Result<ProduceOutcome> {
     let options = ProducerOptions {
         batch_records: shape.batch_records,
         compresses_large: shape.is_copy,
@@ -194,11 +195,11 @@ pub(crate) async fn send(
     summary.has_unknown |= !answered;
     summary.retries = producer.summary().retries();
     summary.seconds = started.elapsed().as_secs_f64();
-    Ok(Sent { summary, failure })
+    Ok(ProduceOutcome { summary, failure })
 }
 
 /// A record that the producer has accepted.
-struct Pending {
+struct PendingRecord {
     delivery: Delivery,
     bytes: u64,
 }
@@ -208,7 +209,7 @@ async fn feed(
     producer: &Producer,
     shape: Shape,
     mut chunks: Chunks,
-    pending: mpsc::Sender<Pending>,
+    pending: mpsc::Sender<PendingRecord>,
 ) -> Result<()> {
     while let Some(chunk) = chunks.recv().await {
         for line in chunk? {
@@ -226,7 +227,7 @@ async fn feed(
                 }
                 sent => sent?,
             };
-            place.send(Pending { delivery, bytes });
+            place.send(PendingRecord { delivery, bytes });
         }
     }
     Ok(())
@@ -249,7 +250,7 @@ fn shaped(mut record: NewRecord, shape: &Shape) -> NewRecord {
 /// Counts acknowledgements until every sent record has its result. Returns the first failure.
 async fn collect(
     summary: &mut Summary,
-    mut deliveries: mpsc::Receiver<Pending>,
+    mut deliveries: mpsc::Receiver<PendingRecord>,
     mut acknowledged: impl FnMut(u64),
 ) -> Option<CliError> {
     let mut failure = None;

@@ -10,8 +10,10 @@ use tidelog_archive::BackupName;
 use tidelog_client::Client;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_messages::protocol::as_cause;
-use tidelog_operations::restore::{self, Ended, Options, Restored, Scratch, Transactions, Until, Wanted};
-use tidelog_operations::{OperationError, Positioned, RestoredAccess};
+use tidelog_operations::restore::{
+    self, ChannelSelection, EndedTransactions, Options, RestoreLimit, RestoreReport, Scratch, Transactions,
+};
+use tidelog_operations::{CopiedPositions, OperationError, RestoredAccess};
 use tidelog_wire::ids::{Generation, TimestampMs};
 
 use crate::commands::backup::ArchiveFlags;
@@ -44,12 +46,12 @@ pub(crate) struct Restore {
     /// Restores only records that were appended before a time, or that are below an offset: an offset, an
     /// age (90s, 15m, 6h, 7d), or a date with or without a time.
     #[arg(long, value_name = "TIME|OFFSET", value_parser = until)]
-    until: Option<Until>,
+    until: Option<RestoreLimit>,
     /// When the cluster was lost: an age, or a date with a time. The newest state is complete only if the archive reaches to
     /// within three minutes of it. Default: now.
     #[arg(long, value_name = "TIME", value_parser = time)]
     lost_at: Option<TimestampMs>,
-    /// Directory for four segments at a time. Default: the directory for temporary files.
+    /// Directory for temporary files. It needs space for four segments. Default: that of the system.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     scratch: Option<PathBuf>,
     /// Also restores the users, permissions, quotas and revocations that somebody has removed since an earlier restore.
@@ -60,7 +62,7 @@ pub(crate) struct Restore {
 pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> Result<()> {
     let Restore { place, backup, channels, generation, new_name, until, lost_at, scratch, undo_removals } =
         restore;
-    let wanted = Wanted { channels, generation: generation.map(Generation), new_name };
+    let wanted = ChannelSelection { channels, generation: generation.map(Generation), new_name };
     let admin = online::admin(client);
     let options = Options { backup, wanted, until, lost_at, undo_removals };
     restore::check(&admin, &options).await?;
@@ -86,7 +88,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     Ok(restored.check()?)
 }
 
-impl Answer for Restored {
+impl Answer for RestoreReport {
     fn text(&self) -> String {
         let rows = self.partitions.iter().map(|log| {
             let [start, end] = log.offsets;
@@ -139,7 +141,9 @@ impl Answer for Restored {
         }));
         lines.extend(self.missing.iter().map(|what| format!("missing: {}", printable(what))));
 
-        if let Some(Transactions { ended: Ended { committed, aborted }, may_be_torn }) = &self.transactions {
+        if let Some(Transactions { ended: EndedTransactions { committed, aborted }, may_be_torn }) =
+            &self.transactions
+        {
             lines.push(format!("open transactions, by partition: {committed} committed, {aborted} aborted"));
             lines.push(
                 may_be_torn
@@ -155,7 +159,7 @@ impl Answer for Restored {
         lines.extend(self.positions.queues.queue_notes.iter().map(|note| format!("note: {note}")));
 
         let share_groups = self.positions.queues.share_groups;
-        let Positioned { cursors, consumer_groups, .. } = &self.positions;
+        let CopiedPositions { cursors, consumer_groups, .. } = &self.positions;
         let RestoredAccess { users, rules, .. } = &self.access;
         let verdict =
             if self.complete { "restored, and verified by chain" } else { "NOT COMPLETE; restored the rest" };

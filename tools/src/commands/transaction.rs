@@ -26,7 +26,7 @@ const HELD_WITHIN: Duration = Duration::from_secs(3);
 pub(crate) enum Transaction {
     /// Lists the transactions that are open or ending, the oldest first.
     List {
-        /// Also lists the transactional ids without such a transaction.
+        /// Also lists the transactional ids that have no open or ending transaction.
         #[arg(long)]
         all: bool,
     },
@@ -46,7 +46,7 @@ pub(crate) enum Transaction {
         /// Aborts only the transaction with this number, which `list` shows. Default: the one that is open now.
         #[arg(long, value_name = "N", conflicts_with = "channel")]
         number: Option<u64>,
-        /// Instead of an id, for a transaction that an interrupted restore has left open: its channel.
+        /// Channel of a transaction that an interrupted restore has left open. Use it instead of an id.
         #[arg(long, value_name = "CHANNEL", value_parser = channel_name, requires_all = ["partition", "producer"])]
         channel: Option<String>,
         /// With --channel: its partition.
@@ -131,7 +131,7 @@ async fn describe(client: &Client, id: &str, output: &Output) -> Result<()> {
         logs.iter().filter_map(|log| Some((names.get(&log.generation)?, log.partition))).collect();
     let TransactionSummary { producer, coordinator, status, .. } = &summary;
     let mut parts = vec![printable(&format!(
-        "id {id}: {}, producer {}, epoch {}, timeout {}, home in group {coordinator}",
+        "id {id}: {}, producer {}, epoch {}, timeout {}, home in raft group {coordinator}",
         status.name(),
         producer.id,
         producer.epoch,

@@ -17,7 +17,7 @@ use tidelog_engine::directory::raft_volume;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_messages::protocol::{EVENTS_PER_ANSWER_MAX, EventsRequest, Health, NodeHealth, Presence};
 
-use super::cluster::Seen;
+use super::cluster::ClusterExamination;
 use super::configuration::{Settings, Start};
 use super::redaction::Redaction;
 use super::report::Report;
@@ -52,7 +52,7 @@ impl Contents {
         }
     }
 
-    pub(super) async fn add_cluster(&mut self, seen: &Seen) {
+    pub(super) async fn add_cluster(&mut self, seen: &ClusterExamination) {
         match &seen.answered {
             Some((client, health)) => {
                 progress::during("asking the nodes", self.add_answers(client, health)).await;

@@ -15,7 +15,7 @@ use tidelog_wire::ids::NodeId;
 
 use super::local::Plan;
 use super::report::{Diagnosis, Kind, Report};
-use super::supervisor::Supervised;
+use super::supervisor::SupervisedNodes;
 use super::{addresses, certificates, directory, queues, shell, tokens};
 use crate::commands::cluster::compare;
 use crate::error::CliError;
@@ -27,14 +27,14 @@ use crate::progress;
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// What the doctor has seen of a cluster.
-pub(super) struct Seen {
+pub(super) struct ClusterExamination {
     pub(super) report: Report,
     /// The client and the verdict, if a node answers.
     pub(super) answered: Option<(Client, Health)>,
     pub(super) layout: Option<Layout>,
 }
 
-pub(super) async fn examine(path: &Path) -> Seen {
+pub(super) async fn examine(path: &Path) -> ClusterExamination {
     let mut report = Report::of(format!("cluster of {}", path.display()));
     let profile = match Profile::load(path) {
         Ok(profile) => profile,
@@ -45,7 +45,7 @@ pub(super) async fn examine(path: &Path) -> Seen {
             report.add(found.because([error.to_string()]).risking("Unknown."));
             report.skip("the cluster");
             report.level = None;
-            return Seen { report, answered: None, layout: None };
+            return ClusterExamination { report, answered: None, layout: None };
         }
     };
 
@@ -61,18 +61,18 @@ pub(super) async fn examine_with(
     path: Option<&Path>,
     layout: Option<Layout>,
     mut report: Report,
-) -> Seen {
+) -> ClusterExamination {
     let is_stopped =
         layout.as_ref().is_some_and(|own| matches!(own.check_runs(), Err(CliError::ClusterStopped { .. })));
     let answered = match is_stopped {
-        true => Err(NoVerdict::Silence("no process of a node runs".to_owned())),
+        true => Err(VerdictFailure::Silence("no process of a node runs".to_owned())),
         false => progress::during("asking for the verdict", verdict(profile)).await,
     };
     let health = answered.as_ref().ok().map(|(_, health)| health);
     let steps = match (&layout, &answered) {
         (Some(layout), _) => Steps::Local(Plan::of(layout, health, &mut report).await),
-        (None, Err(NoVerdict::Refusal(_))) => Steps::Unknown,
-        (None, _) => Supervised::of(profile, health).await.map_or(Steps::Unknown, Steps::Supervised),
+        (None, Err(VerdictFailure::Refusal(_))) => Steps::Unknown,
+        (None, _) => SupervisedNodes::of(profile, health).await.map_or(Steps::Unknown, Steps::Supervised),
     };
 
     match &answered {
@@ -87,7 +87,7 @@ pub(super) async fn examine_with(
             addresses::check(&probes, health, &mut report);
             tokens::check(client, &mut report).await;
         }
-        Err(NoVerdict::Silence(error) | NoVerdict::Refusal(error)) => {
+        Err(VerdictFailure::Silence(error) | VerdictFailure::Refusal(error)) => {
             let down = steps.diagnoses(|_| true);
             report.add(no_answer(error, profile, layout.is_some() && !down.is_empty(), &report));
             down.into_iter().for_each(|found| report.add(found));
@@ -95,13 +95,13 @@ pub(super) async fn examine_with(
             report.level = None;
         }
     }
-    Seen { report, answered: answered.ok(), layout }
+    ClusterExamination { report, answered: answered.ok(), layout }
 }
 
 /// What the doctor knows about how the nodes start.
 enum Steps<'a> {
     Local(Plan<'a>),
-    Supervised(Supervised),
+    Supervised(SupervisedNodes),
     Unknown,
 }
 
@@ -116,20 +116,20 @@ impl Steps<'_> {
     }
 }
 
-enum NoVerdict {
+enum VerdictFailure {
     Silence(String),
     /// A node runs, so a start does not help.
     Refusal(String),
 }
 
-async fn verdict(profile: &Profile) -> Result<(Client, Health), NoVerdict> {
+async fn verdict(profile: &Profile) -> Result<(Client, Health), VerdictFailure> {
     let client = online::client_of(profile.clone(), Timeouts::Work);
-    let client = client.map_err(|error| NoVerdict::Refusal(error.to_string()))?;
+    let client = client.map_err(|error| VerdictFailure::Refusal(error.to_string()))?;
     match tokio::time::timeout(ANSWER_MAX, Box::pin(client.admin().health())).await {
         Ok(Ok(health)) => Ok((client, health)),
-        Ok(Err(error @ ClientError::Unreachable { .. })) => Err(NoVerdict::Silence(error.to_string())),
-        Ok(Err(error)) => Err(NoVerdict::Refusal(error.to_string())),
-        Err(_) => Err(NoVerdict::Silence(format!("no verdict within {} s", ANSWER_MAX.as_secs()))),
+        Ok(Err(error @ ClientError::Unreachable { .. })) => Err(VerdictFailure::Silence(error.to_string())),
+        Ok(Err(error)) => Err(VerdictFailure::Refusal(error.to_string())),
+        Err(_) => Err(VerdictFailure::Silence(format!("no verdict within {} s", ANSWER_MAX.as_secs()))),
     }
 }
 

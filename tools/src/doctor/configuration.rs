@@ -38,7 +38,7 @@ pub(super) struct Start {
 
 /// Why the settings are unknown.
 #[derive(Debug)]
-pub(super) enum Unknown {
+pub(super) enum UnknownCause {
     /// The operator has named only a data directory.
     NotGiven,
     /// `tidelogd` refuses them, with this error.
@@ -99,9 +99,9 @@ impl Start {
     }
 
     /// Asks `tidelogd` for the effective settings.
-    pub(super) fn settings(&self) -> Result<Settings, Unknown> {
+    pub(super) fn settings(&self) -> Result<Settings, UnknownCause> {
         if self.config.is_none() && self.flags.is_empty() {
-            return Err(Unknown::NotGiven);
+            return Err(UnknownCause::NotGiven);
         }
 
         let named = self.local.as_ref().and_then(|(layout, _)| layout.server().map(Path::to_owned));
@@ -122,7 +122,7 @@ impl Start {
             command.args(path.iter().flat_map(|path| [flag.as_ref(), path.as_os_str()]));
         }
 
-        let failed = |why: String| Unknown::NoServer(format!("cannot run {}: {why}", program.display()));
+        let failed = |why: String| UnknownCause::NoServer(format!("cannot run {}: {why}", program.display()));
         let output = command
             .arg(CHECK)
             .args(self.flags.iter().filter(|flag| *flag != CHECK))
@@ -133,9 +133,9 @@ impl Start {
 
         match output.status.code() {
             Some(0) => Settings::parse(&String::from_utf8_lossy(&output.stdout)).map_err(failed),
-            Some(2) => {
-                Err(Unknown::Refused(without_doctor(error.lines().next().unwrap_or_default()).to_owned()))
-            }
+            Some(2) => Err(UnknownCause::Refused(
+                without_doctor(error.lines().next().unwrap_or_default()).to_owned(),
+            )),
             Some(_) | None => Err(failed(output.status.to_string())),
         }
     }

@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tidelog_engine::directory::raft_volume;
-use tidelog_engine::offline::{self, Finding, NotJudged, Target, Unjudged, Verified};
+use tidelog_engine::offline::{self, Finding, Target, UnjudgedLog, UnjudgedPart, VerificationReport};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_messages::protocol::Level;
 use tidelog_node::unsafe_recovery::dropped::take_dropped;
 use tidelog_node::unsafe_recovery::survey::{self, SURVEYED, Survey};
-use tidelog_state::checkpoint::Uncovered;
+use tidelog_state::checkpoint::UncoveredChanges;
 use tidelog_wire::ids::{GroupId, LogId};
 
 use super::configuration::{Settings, Start};
@@ -106,7 +106,7 @@ pub(super) fn check_replicas(
 
     let groups = lost.iter().map(|(group, replica)| {
         let only = if replica.is_only_voter { ", and is its only voter" } else { "" };
-        format!("group {group}: the replica has lost entries, votes or its checkpoints{only}")
+        format!("raft group {group}: the replica has lost entries, votes or its checkpoints{only}")
     });
     let summary = format!("{} of {} replicas have lost state", lost.len(), survey.replicas.len());
     let found = Diagnosis::new(Kind::LostState, level, summary, next).risking(risk);
@@ -136,7 +136,7 @@ fn survey_copy(dir: &Path, volume: &Path) -> Result<Survey, String> {
 }
 
 /// Returns [`survey::uncovered`] of the stopped node in `dir`, or why that is unknown.
-pub(crate) fn uncovered(dir: &Path) -> Result<Uncovered, String> {
+pub(crate) fn uncovered(dir: &Path) -> Result<UncoveredChanges, String> {
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let volume = raft_volume::find(&OsStorage, dir).map_err(|error| error.to_string())?;
     let volume = volume.as_deref().unwrap_or(dir);
@@ -148,7 +148,7 @@ pub(crate) fn uncovered(dir: &Path) -> Result<Uncovered, String> {
     with_raft_log(dir, volume, |copy, original| {
         let found =
             survey::uncovered(&storage, copy, dir, now()).map_err(|error| original(&error.to_string()))?;
-        Ok(Uncovered { unread: found.unread.as_deref().map(original), ..found })
+        Ok(UncoveredChanges { unread: found.unread.as_deref().map(original), ..found })
     })
 }
 
@@ -293,10 +293,10 @@ fn note_dropped(target: &Target, damage: &mut Vec<Finding>, report: &mut Report)
 }
 
 /// Notes torn tails, and logs that are not judged. A tail is only torn if the raft log can read all of its entries.
-fn note_tails(target: &Target, verified: &Verified, survey: Option<&Survey>, report: &mut Report) {
-    let is_torn = |found: &&Unjudged| {
+fn note_tails(target: &Target, verified: &VerificationReport, survey: Option<&Survey>, report: &mut Report) {
+    let is_torn = |found: &&UnjudgedLog| {
         let replica = found.log.and_then(|log| survey?.replicas.get(&group_of(target, log)?));
-        matches!(found.what, NotJudged::Ahead { .. }) && replica.is_some_and(|replica| replica.is_intact)
+        matches!(found.what, UnjudgedPart::Ahead { .. }) && replica.is_some_and(|replica| replica.is_intact)
     };
     let (torn, unjudged): (Vec<_>, Vec<_>) = verified.not_judged.iter().partition(is_torn);
     let count = verified.torn.len() + torn.len();

@@ -23,7 +23,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::certificates::{self, NOTICE_MS, PemPaths};
 use super::configuration::{Start, restart, without_doctor};
-use super::node::{self, Depth, Examined};
+use super::node::{self, Depth, NodeExamination};
 use super::report::{Diagnosis, Kind, Report};
 use super::{directory, shell};
 use crate::files;
@@ -49,7 +49,7 @@ enum Absence {
 }
 
 #[derive(Debug)]
-struct Absent {
+struct AbsentNode {
     absence: Absence,
     evidence: Vec<String>,
 }
@@ -59,7 +59,7 @@ struct Absent {
 pub(super) struct Plan<'a> {
     layout: &'a Layout,
     health: Option<&'a Health>,
-    absent: BTreeMap<u64, Absent>,
+    absent: BTreeMap<u64, AbsentNode>,
 }
 
 impl<'a> Plan<'a> {
@@ -103,7 +103,7 @@ impl<'a> Plan<'a> {
     /// A finding for each absent node that is `wanted`, unless the doctor knows nothing about it.
     pub(super) fn diagnoses(&self, wanted: impl Fn(NodeId) -> bool) -> Vec<Diagnosis> {
         let level = if self.health.is_some() { Level::Degraded } else { Level::Unavailable };
-        let diagnosis = |(node, absent): (&u64, &Absent)| {
+        let diagnosis = |(node, absent): (&u64, &AbsentNode)| {
             let found =
                 Diagnosis::new(Kind::NodeDown, level, format!("node {node} is down"), self.step(*node)?);
             let risk = match absent.absence {
@@ -173,7 +173,7 @@ impl<'a> Plan<'a> {
     }
 
     fn after_lost_disk(&self, node: u64, has_records: bool) -> NextStep {
-        let is_lost = |absent: &Absent| matches!(absent.absence, Absence::DiskLost { .. });
+        let is_lost = |absent: &AbsentNode| matches!(absent.absence, Absence::DiskLost { .. });
         if !self.absent.values().all(is_lost) {
             return NextStep::Wait {
                 until: "the nodes with data directories are back; then run the doctor again".to_owned(),
@@ -221,7 +221,7 @@ impl<'a> Plan<'a> {
         let offline = health.findings.iter().filter(|one| one.kind == FindingKind::PartitionsOffline);
         let offline: Vec<String> = offline.map(|one| one.affected.to_string()).collect();
         shell::person(format!(
-            "This node has the only replica of groups {}. Offline now: {}. {old} A replacement GIVES UP all their \
+            "This node has the only replica of raft groups {}. Offline now: {}. {old} A replacement GIVES UP all their \
              records, so make sure that the disk is lost for good. Only then run `{replace} --force`.",
             given_up.join(", "),
             offline.join("; ")
@@ -229,7 +229,8 @@ impl<'a> Plan<'a> {
     }
 
     fn recovery_of_majority(&self) -> NextStep {
-        let has_records = |absent: &Absent| matches!(absent.absence, Absence::DiskLost { has_records: true });
+        let has_records =
+            |absent: &AbsentNode| matches!(absent.absence, Absence::DiskLost { has_records: true });
         if let Some((node, _)) = self.absent.iter().find(|(_, absent)| has_records(absent)) {
             return shell::person(format!(
                 "Node {node} cannot start, but its segments may have acknowledged records that the running node lacks. \
@@ -329,9 +330,11 @@ fn combined(steps: impl Iterator<Item = NextStep>) -> Option<NextStep> {
 }
 
 /// Looks at a node whose process exists, but that gave no report.
-async fn running(layout: &Layout, node: u64, pid: u32, is_paused: bool) -> Absent {
-    let absent =
-        |absence, evidence: String| Absent { absence, evidence: vec![format!("process {pid} {evidence}")] };
+async fn running(layout: &Layout, node: u64, pid: u32, is_paused: bool) -> AbsentNode {
+    let absent = |absence, evidence: String| AbsentNode {
+        absence,
+        evidence: vec![format!("process {pid} {evidence}")],
+    };
     if is_paused {
         let step = shell::run(format!("kill -CONT {pid}"), format!("Continues node {node}. {LOSES_NOTHING}"));
         return absent(Absence::Stuck(step), "is paused by a signal or a debugger".to_owned());
@@ -365,8 +368,8 @@ async fn running(layout: &Layout, node: u64, pid: u32, is_paused: bool) -> Absen
 }
 
 /// Examines a node without a process.
-fn stopped(layout: &Layout, node: u64) -> Absent {
-    let Examined { report, has_records } = node::examine(&Start::of_local(layout, node), Depth::Quick);
+fn stopped(layout: &Layout, node: u64) -> AbsentNode {
+    let NodeExamination { report, has_records } = node::examine(&Start::of_local(layout, node), Depth::Quick);
     let last_line = files::last_lines(&layout.process(node).log(), 1);
     let mut evidence =
         vec![format!("its process has ended; the last line of its log: {}", without_doctor(&last_line))];
@@ -398,7 +401,7 @@ fn stopped(layout: &Layout, node: u64) -> Absent {
             None => Absence::Stopped,
         }
     };
-    Absent { absence, evidence }
+    AbsentNode { absence, evidence }
 }
 
 /// A step, and then `next` if the step is a command.

@@ -9,7 +9,7 @@ use tidelog_messages::protocol::{Level, NextStep};
 use tidelog_wire::ids::{ClusterId, NodeId};
 
 use super::certificates::{self, PemPaths};
-use super::configuration::{Settings, Start, Unknown};
+use super::configuration::{Settings, Start, UnknownCause};
 use super::report::{Diagnosis, Kind, Report};
 use super::supervisor::START;
 use super::{directory, machine, master_keys, permissions, shell};
@@ -27,13 +27,13 @@ pub(super) enum Depth {
 
 /// What the doctor has found on a stopped node.
 #[derive(Debug)]
-pub(super) struct Examined {
+pub(super) struct NodeExamination {
     pub(super) report: Report,
     /// Whether its data directory has segments.
     pub(super) has_records: bool,
 }
 
-pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
+pub(super) fn examine(start: &Start, depth: Depth) -> NodeExamination {
     let named = start.data_dir.as_ref().or(start.config.as_ref());
     let mut report =
         Report::of(named.map_or_else(|| "tidelogd".to_owned(), |path| path.display().to_string()));
@@ -41,7 +41,7 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
     let Some(dir) = start.data_dir(settings.as_ref()) else {
         let why = "neither the flags nor a readable configuration name it".to_owned();
         report.add(directory::failed("the data directory", why, "Name it with --data-dir."));
-        return Examined { report, has_records: false };
+        return NodeExamination { report, has_records: false };
     };
     let is_segment = |path: &Path| path.extension().is_some_and(|end| end == "seg");
     let has_records = machine::listing(&dir.join("logs")).iter().any(|(path, _)| is_segment(path));
@@ -49,12 +49,12 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
     if files::exists(&dir) {
         if machine::check_lock(&dir, start, settings.as_ref(), &mut report) {
             report.skip("everything else, because that process may change it");
-            return Examined { report, has_records };
+            return NodeExamination { report, has_records };
         }
         machine::check_disk(&dir, &mut report);
         if !permissions::check(&dir, start, settings.as_ref(), &mut report) {
             report.skip("everything else, because this user cannot read it");
-            return Examined { report, has_records };
+            return NodeExamination { report, has_records };
         }
     }
 
@@ -87,7 +87,7 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
         directory::check_recovery(&dir, &mut report);
     }
     report.skip("whether the cluster accepts this node: `tidelog doctor --profile FILE`");
-    Examined { report, has_records }
+    NodeExamination { report, has_records }
 }
 
 /// Checks those files of a running node that it does not change.
@@ -135,9 +135,9 @@ fn check_configuration(start: &Start, report: &mut Report) -> Option<Settings> {
                 .extend(settings.1.iter().map(|line| format!("limits of a node in this shell: {line}")));
             return Some(settings);
         }
-        Err(Unknown::NotGiven) => "give --config FILE".to_owned(),
-        Err(Unknown::NoServer(why)) => why,
-        Err(Unknown::Refused(error)) => {
+        Err(UnknownCause::NotGiven) => "give --config FILE".to_owned(),
+        Err(UnknownCause::NoServer(why)) => why,
+        Err(UnknownCause::Refused(error)) => {
             let next = shell::person("Correct what the error names, then start the node.");
             let summary = "tidelogd refuses the configuration";
             report.add(

@@ -14,7 +14,7 @@ use tidelog_wire::address::Address;
 use tidelog_wire::ids::NodeId;
 
 use super::certificates::PemPaths;
-use super::configuration::{Settings, Start, Unknown};
+use super::configuration::{Settings, Start, UnknownCause};
 use super::supervisor::CONFIG;
 use crate::error::{CliError, Result};
 use crate::files;
@@ -61,8 +61,8 @@ pub(crate) fn default_config(profile: Option<&Path>) -> Result<Option<PathBuf>> 
 pub(crate) fn profile(config: PathBuf) -> Result<Profile> {
     let config = std::path::absolute(&config).unwrap_or(config);
     let settings = Start::of(Some(config.clone()), None, Vec::new()).settings().map_err(|why| match why {
-        Unknown::Refused(why) | Unknown::NoServer(why) => why,
-        Unknown::NotGiven => "it has no settings".to_owned(),
+        UnknownCause::Refused(why) | UnknownCause::NoServer(why) => why,
+        UnknownCause::NotGiven => "it has no settings".to_owned(),
     });
     settings.and_then(|settings| profile_of(&settings)).map_err(|why| CliError::OwnNode { config, why })
 }

@@ -120,12 +120,12 @@ enum Absence {
 
 /// The nodes of a cluster with their supervisors.
 #[derive(Debug)]
-pub(super) struct Supervised {
+pub(super) struct SupervisedNodes {
     nodes: BTreeMap<NodeId, Supervisor>,
     absent: BTreeMap<NodeId, Absence>,
 }
 
-impl Supervised {
+impl SupervisedNodes {
     /// `None` unless the addresses show the supervisor of each node.
     pub(super) async fn of(profile: &Profile, health: Option<&Health>) -> Option<Self> {
         let members = health.map(|health| health.nodes.as_slice()).unwrap_or_default();

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::layout::{Layout, Shape};
-use super::process::{Ending, Identity, NODE_ARGUMENTS, kill_all_in};
+use super::process::{Identity, NODE_ARGUMENTS, StopMethod, kill_all_in};
 use super::ready;
 use crate::error::{CliError, Result};
 use crate::files;
@@ -16,7 +16,7 @@ const STOP_SECONDS: u64 = 30;
 
 /// A cluster whose nodes are ready.
 #[derive(Debug)]
-pub struct Brought {
+pub struct ReadyCluster {
     /// Its files and addresses.
     pub layout: Layout,
     /// The nodes that this call started.
@@ -25,7 +25,7 @@ pub struct Brought {
 
 /// What happened to a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stopped {
+pub(crate) enum StopOutcome {
     /// It was down.
     NotRunning,
     Gracefully,
@@ -41,7 +41,7 @@ pub(crate) enum Stopped {
 /// # Errors
 /// Processes that were started keep running. `tidelog up` continues from there, `tidelog down`
 /// stops them.
-pub async fn start(dir: &Path, shape: Shape, server: &Path, seconds: u64) -> Result<Brought> {
+pub async fn start(dir: &Path, shape: Shape, server: &Path, seconds: u64) -> Result<ReadyCluster> {
     start_with(dir, shape, server, &[], seconds).await
 }
 
@@ -52,7 +52,7 @@ pub(crate) async fn start_with(
     server: &Path,
     flags: &[&str],
     seconds: u64,
-) -> Result<Brought> {
+) -> Result<ReadyCluster> {
     files::create_folder(dir)?;
     let _lock = files::lock_folder(dir)?;
     let mut layout = match Layout::load(dir)? {
@@ -79,19 +79,19 @@ pub(crate) async fn start_with(
 
     layout.set_formed()?;
     layout.keep_server(server)?;
-    Ok(Brought { layout, started })
+    Ok(ReadyCluster { layout, started })
 }
 
 /// Stops all nodes of the cluster in `dir` at the same time.
 ///
 /// With `force`, it kills nodes that still run after `seconds`. The result shows whether all nodes
 /// have stopped. It fails only if a process cannot be signalled or watched.
-pub(crate) async fn stop(dir: &Path, seconds: u64, force: bool) -> Result<Vec<(u64, Stopped)>> {
+pub(crate) async fn stop(dir: &Path, seconds: u64, force: bool) -> Result<Vec<(u64, StopOutcome)>> {
     let layout = Layout::existing(dir)?;
     let _lock = files::lock_folder(layout.dir())?;
     let mut signalled = Vec::new();
     for node in layout.nodes() {
-        signalled.push((node, layout.process(node).signal(Ending::Graceful)?.is_some()));
+        signalled.push((node, layout.process(node).signal(StopMethod::Graceful)?.is_some()));
     }
 
     let deadline = tokio::time::Instant::now() + Duration::from_secs(seconds);
@@ -101,19 +101,19 @@ pub(crate) async fn stop(dir: &Path, seconds: u64, force: bool) -> Result<Vec<(u
         let left = deadline.saturating_duration_since(tokio::time::Instant::now());
         let outcome = if !was_running {
             match process.is_unrecorded()? {
-                true => Stopped::Unrecorded,
-                false => Stopped::NotRunning,
+                true => StopOutcome::Unrecorded,
+                false => StopOutcome::NotRunning,
             }
         } else if process.ended_within(left).await? {
-            Stopped::Gracefully
+            StopOutcome::Gracefully
         } else if force {
-            process.signal(Ending::Kill)?;
+            process.signal(StopMethod::Kill)?;
             match process.ended_within(Duration::from_secs(KILL_SECONDS)).await? {
-                true => Stopped::Killed,
-                false => Stopped::StillRunning,
+                true => StopOutcome::Killed,
+                false => StopOutcome::StillRunning,
             }
         } else {
-            Stopped::StillRunning
+            StopOutcome::StillRunning
         };
         stopped.push((node, outcome));
     }
@@ -136,8 +136,8 @@ pub(crate) fn kill_all(dir: &Path) -> Result<Vec<Identity>> {
 }
 
 /// Fails if nodes still run `seconds` after [`stop`] was called.
-pub(crate) fn check_stopped(stopped: &[(u64, Stopped)], seconds: u64) -> Result<()> {
-    let running = stopped.iter().filter(|(_, stopped)| *stopped == Stopped::StillRunning);
+pub(crate) fn check_stopped(stopped: &[(u64, StopOutcome)], seconds: u64) -> Result<()> {
+    let running = stopped.iter().filter(|(_, stopped)| *stopped == StopOutcome::StillRunning);
     let running: Vec<String> = running.map(|(node, _)| node.to_string()).collect();
     if running.is_empty() {
         return Ok(());
@@ -147,7 +147,7 @@ pub(crate) fn check_stopped(stopped: &[(u64, Stopped)], seconds: u64) -> Result<
 
 /// What a restart waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Until {
+pub(crate) enum RestartGoal {
     Ready,
     /// The node answers, although it may not be ready.
     Answering,
@@ -157,26 +157,26 @@ pub(crate) enum Until {
 pub(crate) async fn restart_node(
     dir: &Path,
     node: u64,
-    ending: Ending,
-    until: Until,
+    ending: StopMethod,
+    until: RestartGoal,
     server: &Path,
     seconds: u64,
-) -> Result<Stopped> {
+) -> Result<StopOutcome> {
     let _lock = files::lock_folder(Layout::existing(dir)?.dir())?;
     let mut layout = Layout::existing(dir)?;
     layout.check_node(node)?;
 
     let process = layout.process(node);
     let stopped = match (process.signal(ending)?, ending) {
-        (None, _) => Stopped::NotRunning,
-        (Some(_), Ending::Graceful) => Stopped::Gracefully,
-        (Some(_), Ending::Kill) => Stopped::Killed,
+        (None, _) => StopOutcome::NotRunning,
+        (Some(_), StopMethod::Graceful) => StopOutcome::Gracefully,
+        (Some(_), StopMethod::Kill) => StopOutcome::Killed,
     };
     process.end(seconds).await?;
     start_node(&layout, node, server, &[])?;
     match until {
-        Until::Ready => ready::wait(&layout, &[node], seconds).await?,
-        Until::Answering => ready::wait_for_answer(&layout, node, seconds).await?,
+        RestartGoal::Ready => ready::wait(&layout, &[node], seconds).await?,
+        RestartGoal::Answering => ready::wait_for_answer(&layout, node, seconds).await?,
     }
 
     layout.keep_server(server)?;

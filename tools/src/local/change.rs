@@ -12,7 +12,7 @@ use tidelog_wire::ids::NodeId;
 use super::bring::start_node;
 use super::layout::{Layout, node_config};
 use super::ports::{self, NodeAddresses};
-use super::process::{Ending, NodeProcess};
+use super::process::{NodeProcess, StopMethod};
 use super::ready;
 use crate::commands::certs;
 use crate::error::{CliError, Result};
@@ -96,7 +96,7 @@ async fn bring(layout: &mut Layout, node: u64, server: &Path, flags: &[&str], se
 
 async fn end(layout: &Layout, node: u64) -> Result<()> {
     let process = layout.process(node);
-    process.signal(Ending::Graceful)?;
+    process.signal(StopMethod::Graceful)?;
     process.end(STOP_SECONDS).await
 }
 

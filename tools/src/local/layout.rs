@@ -32,7 +32,7 @@ pub struct Shape {
     pub kafka_port: Option<u16>,
     /// Number of data groups.
     pub groups: Option<u64>,
-    /// Time between two checkpoints of a group; `None` uses the node's default.
+    /// Time between two checkpoints of a raft group; `None` uses the node's default.
     pub checkpoint_seconds: Option<u64>,
     /// Whether Kafka clients must use TLS and log in. `false` keeps what an existing cluster has.
     pub kafka_tls: bool,

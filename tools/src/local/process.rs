@@ -46,7 +46,7 @@ pub(crate) struct Identity {
 
 /// How to stop a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum StopMethod {
     /// SIGTERM: the node transfers leadership, syncs and writes checkpoints.
     Graceful,
     /// SIGKILL: the process ends at once, as in a crash.
@@ -179,12 +179,12 @@ impl NodeProcess {
     }
 
     /// Signals the recorded process if it runs. Returns at once; see [`Self::ended_within`].
-    pub(crate) fn signal(&self, ending: Ending) -> Result<Option<Identity>> {
+    pub(crate) fn signal(&self, ending: StopMethod) -> Result<Option<Identity>> {
         let Some(identity) = self.running()? else { return Ok(None) };
         let Some(handle) = self.handle(&identity)? else { return Ok(None) };
         let signal = match ending {
-            Ending::Graceful => Signal::TERM,
-            Ending::Kill => Signal::KILL,
+            StopMethod::Graceful => Signal::TERM,
+            StopMethod::Kill => Signal::KILL,
         };
         match pidfd_send_signal(&handle, signal) {
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(Some(identity)),

@@ -136,19 +136,19 @@ fn read(Page { is_ok, body }: &Page) -> Readiness {
         return Readiness::Ready;
     }
 
-    let missing: Option<Missing> = serde_json::from_str(body).ok();
-    let progress = missing.as_ref().map_or(0, Missing::progress);
-    let why = missing.and_then(Missing::in_words);
+    let missing: Option<UnreadyReasons> = serde_json::from_str(body).ok();
+    let progress = missing.as_ref().map_or(0, UnreadyReasons::progress);
+    let why = missing.and_then(UnreadyReasons::in_words);
     Readiness::NotYet { why: why.unwrap_or_else(|| body.chars().take(SHOWN_MAX).collect()), progress }
 }
 
 /// The fields of `/readyz` that show why a node is not ready.
 #[derive(Debug, Deserialize)]
-struct Missing {
-    halted: Vec<Halted>,
+struct UnreadyReasons {
+    halted: Vec<HaltedReplica>,
     unregistered_because: Option<String>,
     waiting_for_leader: Vec<u64>,
-    waiting_for: Vec<Waiting>,
+    waiting_for: Vec<WaitingReplica>,
     replicas_ready: u64,
     replicas_wanted: u64,
     snapshot_bytes: u64,
@@ -157,7 +157,7 @@ struct Missing {
 
 /// A replica that does not count yet.
 #[derive(Debug, Deserialize)]
-struct Waiting {
+struct WaitingReplica {
     group: u64,
     missing: String,
     held: u64,
@@ -171,11 +171,11 @@ struct Recovery {
 }
 
 #[derive(Debug, Deserialize)]
-struct Halted {
+struct HaltedReplica {
     reason: String,
 }
 
-impl Missing {
+impl UnreadyReasons {
     /// A sum of counters that only increase during recovery and while the node receives data.
     fn progress(&self) -> u64 {
         let held = self.waiting_for.iter().map(|replica| replica.held);
@@ -188,15 +188,18 @@ impl Missing {
         let halted = self.halted.into_iter().next().map(|halted| halted.reason);
         let waiting: Vec<String> = self.waiting_for_leader.iter().map(ToString::to_string).collect();
         let leaders = (!waiting.is_empty()).then(|| {
-            format!("groups {} have no known leader; a majority of their nodes must run", waiting.join(", "))
+            format!(
+                "raft groups {} have no known leader; a majority of their nodes must run",
+                waiting.join(", ")
+            )
         });
         let ready = self.replicas_ready;
         let wanted = self.replicas_wanted;
         let filled =
-            self.waiting_for.into_iter().next().map(|Waiting { group, missing, held, committed }| {
+            self.waiting_for.into_iter().next().map(|WaitingReplica { group, missing, held, committed }| {
                 let committed = committed.map(|committed| format!(" of {committed}")).unwrap_or_default();
                 format!(
-                    "{ready} of {wanted} replicas count; group {group}: {missing} (entry {held}{committed})"
+                    "{ready} of {wanted} replicas count; raft group {group}: {missing} (entry {held}{committed})"
                 )
             });
         halted.or(self.unregistered_because).or(leaders).or(filled)
@@ -246,7 +249,7 @@ mod tests {
         let answer = answer.replace("[1,2]", "[]");
         assert_eq!(
             why(&answer),
-            "2 of 3 replicas count; group 4: it lacks committed entries (entry 7 of 90)"
+            "2 of 3 replicas count; raft group 4: it lacks committed entries (entry 7 of 90)"
         );
 
         let progress = |answer: &str| match not_ok(answer) {

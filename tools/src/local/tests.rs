@@ -11,8 +11,8 @@ use tidelog_wire::ids::NodeId;
 
 use super::layout::{Layout, Shape};
 use super::ports;
-use super::process::{Ending, Identity, NodeProcess};
-use super::{Stopped, Until, end_node, replace_node, restart_node, start, stop};
+use super::process::{Identity, NodeProcess, StopMethod};
+use super::{RestartGoal, StopOutcome, end_node, replace_node, restart_node, start, stop};
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
 
@@ -49,11 +49,11 @@ async fn a_started_process_is_found_until_it_stops() {
     assert_eq!(process.running().unwrap(), Some(identity.clone()));
     assert!(!process.ended_within(Duration::from_millis(1)).await.unwrap());
 
-    assert_eq!(process.signal(Ending::Graceful).unwrap(), Some(identity));
+    assert_eq!(process.signal(StopMethod::Graceful).unwrap(), Some(identity));
     assert!(process.ended_within(LONG).await.unwrap());
 
     assert_eq!(process.running().unwrap(), None, "a zombie does not run");
-    assert_eq!(process.signal(Ending::Kill).unwrap(), None);
+    assert_eq!(process.signal(StopMethod::Kill).unwrap(), None);
 }
 
 /// Another process has the recorded process id by now. It must get no signal.
@@ -71,7 +71,7 @@ async fn a_process_that_reuses_the_id_is_never_signalled() {
 
     let process = NodeProcess::of(0, dir.path());
     assert_eq!(process.running().unwrap(), None);
-    assert_eq!(process.signal(Ending::Kill).unwrap(), None);
+    assert_eq!(process.signal(StopMethod::Kill).unwrap(), None);
 
     assert!(bystander.try_wait().unwrap().is_none(), "the bystander still runs");
     bystander.kill().unwrap();
@@ -186,7 +186,7 @@ fn a_stopped_cluster_is_reported_with_the_command_that_starts_it() {
 
     layout.process(1).start(Path::new("/bin/sleep"), &["600"]).unwrap();
     layout.check_runs().unwrap();
-    layout.process(1).signal(Ending::Kill).unwrap();
+    layout.process(1).signal(StopMethod::Kill).unwrap();
 }
 
 /// `replace-node` recorded the new directory before it had moved the old one. When the move failed,
@@ -227,7 +227,7 @@ async fn a_node_that_does_not_stop_is_reported_with_its_process_id() {
     let (process, identity) = sleeper(dir.path());
     let error = process.end(0).await.unwrap_err().to_string();
     assert!(error.contains(&format!("`kill -9 {}`", identity.pid)), "{error}");
-    process.signal(Ending::Kill).unwrap();
+    process.signal(StopMethod::Kill).unwrap();
     process.end(20).await.unwrap();
 }
 
@@ -251,7 +251,7 @@ async fn a_stopped_node_is_reported_and_parallel_commands_are_refused() {
     let dir = folder();
     Layout::make(dir.path(), Shape { nodes: Some(2), ..Shape::default() }).unwrap();
     let stopped = stop(dir.path(), 0, true).await.unwrap();
-    assert_eq!(stopped, [(0, Stopped::NotRunning), (1, Stopped::NotRunning)]);
+    assert_eq!(stopped, [(0, StopOutcome::NotRunning), (1, StopOutcome::NotRunning)]);
 
     let held = files::lock_folder(dir.path()).unwrap();
     assert!(matches!(stop(dir.path(), 0, true).await, Err(CliError::DirectoryBusy { .. })));
@@ -266,20 +266,21 @@ async fn a_node_whose_directory_is_locked_is_not_reported_as_stopped() {
     let layout = Layout::make(dir.path(), Shape { nodes: Some(1), ..Shape::default() }).unwrap();
     files::create_folder(&layout.data_dir(0)).unwrap();
     let held = files::lock_folder(&layout.data_dir(0)).unwrap();
-    assert_eq!(stop(dir.path(), 0, true).await.unwrap(), [(0, Stopped::Unrecorded)]);
+    assert_eq!(stop(dir.path(), 0, true).await.unwrap(), [(0, StopOutcome::Unrecorded)]);
 
     // The commands also start no second process and do not remove the node.
     let started = start(dir.path(), Shape::default(), FAILING_SERVER.as_ref(), 20).await.map(|_| ());
-    let restarted = restart_node(dir.path(), 0, Ending::Graceful, Until::Ready, FAILING_SERVER.as_ref(), 20)
-        .await
-        .map(|_| ());
+    let restarted =
+        restart_node(dir.path(), 0, StopMethod::Graceful, RestartGoal::Ready, FAILING_SERVER.as_ref(), 20)
+            .await
+            .map(|_| ());
     for refused in [started, restarted, end_node(dir.path(), 0).await] {
         assert!(matches!(refused, Err(CliError::UnrecordedProcess { node: 0, .. })), "{refused:?}");
     }
 
     assert_eq!(Layout::existing(dir.path()).unwrap().nodes().collect::<Vec<_>>(), [0]);
     drop(held);
-    assert_eq!(stop(dir.path(), 0, true).await.unwrap(), [(0, Stopped::NotRunning)]);
+    assert_eq!(stop(dir.path(), 0, true).await.unwrap(), [(0, StopOutcome::NotRunning)]);
 }
 
 /// A server that ignores SIGTERM is reported. It is killed only with `force`.
@@ -293,8 +294,8 @@ async fn a_process_that_does_not_stop_is_killed_only_with_force() {
     process.start(Path::new("/bin/sh"), &["-c", &script]).unwrap();
     eventually("the shell has set its trap", || files::exists(&ready));
 
-    assert_eq!(stop(dir.path(), 0, false).await.unwrap(), [(0, Stopped::StillRunning)]);
-    assert_eq!(stop(dir.path(), 0, true).await.unwrap(), [(0, Stopped::Killed)]);
+    assert_eq!(stop(dir.path(), 0, false).await.unwrap(), [(0, StopOutcome::StillRunning)]);
+    assert_eq!(stop(dir.path(), 0, true).await.unwrap(), [(0, StopOutcome::Killed)]);
 }
 
 /// `up` ran on the data directory of a node that was started without a configuration. It created a
@@ -369,7 +370,8 @@ async fn a_restart_never_forces_the_replacement_of_a_directory() {
     let dir = folder();
     let ports = Ports::reserve();
     Layout::make(dir.path(), single_node(&ports)).unwrap().begin_node(NodeId(1)).unwrap();
-    let restart = restart_node(dir.path(), 1, Ending::Graceful, Until::Ready, FAILING_SERVER.as_ref(), 20);
+    let restart =
+        restart_node(dir.path(), 1, StopMethod::Graceful, RestartGoal::Ready, FAILING_SERVER.as_ref(), 20);
     let error = restart.await.unwrap_err().to_string();
     assert!(error.contains("config.toml --peers") && !error.contains("--join"), "{error}");
 }
@@ -427,13 +429,16 @@ async fn a_copy_of_a_running_cluster_neither_starts_nor_stops_the_original() {
     let stopped = stop(&copy, 20, true).await.unwrap();
     let refused = start(&copy, Shape::default(), FAILING_SERVER.as_ref(), 20).await.unwrap_err();
 
-    assert_eq!(stopped, [(0, Stopped::NotRunning), (1, Stopped::NotRunning)]);
+    assert_eq!(stopped, [(0, StopOutcome::NotRunning), (1, StopOutcome::NotRunning)]);
     assert!(matches!(refused, CliError::CopyOfRunning { pid, .. } if pid == running.pid), "{refused}");
     assert!(!files::exists(&copy.join("node-0/log")), "no node of the copy was started");
     // A renamed directory is still the original.
     let renamed = other.path().join("renamed");
     assert!(Command::new("mv").arg(original).arg(&renamed).status().unwrap().success());
-    assert_eq!(stop(&renamed, 20, true).await.unwrap(), [(0, Stopped::NotRunning), (1, Stopped::Gracefully)]);
+    assert_eq!(
+        stop(&renamed, 20, true).await.unwrap(),
+        [(0, StopOutcome::NotRunning), (1, StopOutcome::Gracefully)]
+    );
 }
 
 /// Regression: the node failed at its start, and the message named a configuration file that was already removed.

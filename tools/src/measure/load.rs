@@ -30,7 +30,7 @@ pub struct Sample {
 
 /// What a load has measured.
 #[derive(Debug, Default)]
-pub struct Loaded {
+pub struct LoadResult {
     /// One for each append.
     pub samples: Vec<Sample>,
     /// Time during which appends were in flight.
@@ -40,7 +40,7 @@ pub struct Loaded {
 /// The slots, and what they have measured so far.
 pub struct Load {
     slots: Vec<Slot>,
-    loaded: Loaded,
+    loaded: LoadResult,
 }
 
 struct Slot {
@@ -91,7 +91,7 @@ impl Load {
                 }
             }
         }
-        Ok(Self { slots, loaded: Loaded::default() })
+        Ok(Self { slots, loaded: LoadResult::default() })
     }
 
     /// Makes every producer append a few times, so that it knows its leader and its producer id.
@@ -146,7 +146,7 @@ impl Load {
     }
 
     /// Returns the measurements since the last call, or since the warm-up.
-    pub fn take(&mut self) -> Loaded {
+    pub fn take(&mut self) -> LoadResult {
         std::mem::take(&mut self.loaded)
     }
 

@@ -13,14 +13,6 @@ pub fn resident_kib(pid: u32) -> ProcResult<u64> {
     Ok(process(pid)?.statm()?.resident * procfs::page_size() / 1024)
 }
 
-/// Bytes written to files so far, in whole pages.
-///
-/// # Errors
-/// As [`resident_kib`].
-pub fn written_bytes(pid: u32) -> ProcResult<u64> {
-    Ok(process(pid)?.io()?.write_bytes)
-}
-
 /// User and system time so far.
 ///
 /// # Errors
@@ -28,14 +20,6 @@ pub fn written_bytes(pid: u32) -> ProcResult<u64> {
 pub fn cpu_time(pid: u32) -> ProcResult<Duration> {
     let stat = process(pid)?.stat()?;
     Ok(Duration::from_millis((stat.utime + stat.stime) * 1000 / procfs::ticks_per_second()))
-}
-
-/// Number of open files and connections.
-///
-/// # Errors
-/// As [`resident_kib`].
-pub fn open_files(pid: u32) -> ProcResult<usize> {
-    process(pid)?.fd_count()
 }
 
 fn process(pid: u32) -> ProcResult<Process> {

@@ -22,31 +22,31 @@ pub(crate) enum ProfileCommand {
     Create(CreateProfile),
     /// Gives a name to an existing profile, such as D/client.toml of `tidelog up`.
     Add {
-        /// Its name.
+        /// Name of the profile.
         name: String,
-        /// Its file. It stays where it is.
+        /// File of the profile. It is neither copied nor moved.
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
     },
     /// Selects the profile for commands without --profile and `TIDELOG_PROFILE`.
     Use {
-        /// Its name.
+        /// Name of the profile.
         name: String,
     },
     /// Lists the profiles, and marks the selected one.
     List,
     /// Forgets the name of a profile. Deletes no file.
     Remove {
-        /// Its name.
+        /// Name of the profile.
         name: String,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateProfile {
-    /// Its name.
+    /// Name of the profile.
     name: String,
-    /// The machines, in the order of their node ids. The first ones suffice.
+    /// The machines, in the order of their node ids. You may leave out the last machines.
     #[arg(long, value_name = "HOST,...", value_delimiter = ',', required = true)]
     hosts: Vec<Host>,
     /// Certificate of the cluster's authority.

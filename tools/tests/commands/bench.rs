@@ -95,6 +95,20 @@ fn bench_kafka_reads_what_it_has_written_to_a_real_node() {
 }
 
 #[test]
+fn bench_kafka_holds_idle_connections_during_a_round() {
+    let cluster = Cluster::of(1);
+    let line = "--servers BROKER --loads single --seconds 600 --idle-connections 40";
+    let mut bench = bench_kafka(&cluster, line).stdout(Stdio::null()).spawn().unwrap();
+
+    cluster.wait_for(&["connections"], "the idle connections are open", |listed| {
+        listed.to_string().matches("tidelog-bench").count() > 40
+    });
+
+    bench.kill().unwrap();
+    bench.wait().unwrap();
+}
+
+#[test]
 fn bench_kafka_logs_in_over_tls_with_the_properties_of_librdkafka_and_of_java() {
     let cluster = Cluster::with(1, &["--kafka-tls"]);
     let password = cluster.dir().join("password");

@@ -7,7 +7,7 @@ use tidelog_messages::kafka::{
 };
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use crate::cluster::{Cluster, Kafka, eventually};
 
@@ -27,7 +27,7 @@ pub(super) fn abandon(cluster: &Cluster, id: &str) {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
 
     for value in [b"x", b"y"] {
-        assert_eq!(builder.push(TimestampMs(1), None, Some(value), &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(TimestampMs(1), None, Some(value), &[]), Ok(PushOutcome::Taken));
     }
 
     let stamp =

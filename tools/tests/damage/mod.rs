@@ -81,11 +81,11 @@ fn at(position: u64) -> usize {
 }
 
 /// An expected damaged range, and a part of the reason.
-type Expected = (PathBuf, Range<u64>, Option<Range<u64>>, &'static str);
+type ExpectedDamage = (PathBuf, Range<u64>, Option<Range<u64>>, &'static str);
 
 /// Damages one segment each: a bit, a sector, the tail, two exchanged frames, and the segment of
 /// another channel.
-fn harm(files: &[PathBuf], foreign: &Path) -> Vec<Expected> {
+fn harm(files: &[PathBuf], foreign: &Path) -> Vec<ExpectedDamage> {
     let joined = |frames: &[(Range<u64>, Range<u64>)]| {
         let first = frames.first().unwrap();
         let last = frames.last().unwrap();
@@ -133,7 +133,7 @@ fn harm(files: &[PathBuf], foreign: &Path) -> Vec<Expected> {
 }
 
 #[track_caller]
-fn assert_named(verdict: &Value, expected: &[Expected]) {
+fn assert_named(verdict: &Value, expected: &[ExpectedDamage]) {
     let damage = verdict.get("damage").and_then(Value::as_array).unwrap();
     assert_eq!(damage.len(), expected.len(), "{verdict:#}");
     for (file, bytes, offsets, why) in expected {

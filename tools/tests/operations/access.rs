@@ -1,4 +1,4 @@
-//! docs/applications/kafka.md, section "Access rights": the holders of certificates are limited, too, and get
+//! docs/operations/access.md: the holders of certificates are limited, too, and get
 //! permissions one by one.
 
 use std::io::{Read as _, Write as _};

@@ -13,7 +13,7 @@ use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{
     ClusterId, Generation, Incarnation, LogId, NodeId, Offset, Partition, ProducerId, TimestampMs,
 };
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use crate::cluster::{Cluster, flights, number, output, replicas_agree, split_lines, tidelog};
 
@@ -22,7 +22,7 @@ const NOW: TimestampMs = TimestampMs(1_700_000_000_000);
 fn batch(values: &[&[u8]], producer: Option<ProducerStamp>) -> Batch {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     for value in values {
-        assert_eq!(builder.push(NOW, None, Some(value), &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(NOW, None, Some(value), &[]), Ok(PushOutcome::Taken));
     }
     builder.build(producer).unwrap()
 }
@@ -276,7 +276,7 @@ fn an_import_refuses_a_channel_with_a_partition_that_only_the_raft_log_has() {
     let refused =
         new.refused(1, &["import", "flights", "--data-dir", data.to_str().unwrap(), "--unproven", "take"]);
 
-    assert!(refused.contains("log 1/1"), "{refused}");
+    assert!(refused.contains("partition 1 of channel generation 1"), "{refused}");
 }
 
 /// Regression: the import read only the node with the newest checkpoint, and left out later records without a word.
@@ -451,7 +451,7 @@ fn an_import_skips_and_reports_damage_that_no_copy_can_repair() {
     assert!(read.starts_with(b"1\ntwo\n"), "{}", String::from_utf8_lossy(&read));
     let again = output(&mut cluster.command(&skipping));
     let text = String::from_utf8_lossy(&again.stdout).into_owned();
-    assert!(text.contains("skipped: log 1/0, offsets 0..3"), "{text}");
+    assert!(text.contains("skipped: partition 0 of channel generation 1 (logs/1/0), offsets 0..3"), "{text}");
 }
 
 /// An import of a stream continues after an interruption. It is refused if the channel has other

@@ -34,7 +34,9 @@ fn an_import_that_may_not_trim_its_channel_is_incomplete() {
     });
     cluster.json(&["acl", "add", "client:app", "create,read,write", "channel:*"]);
 
-    let answer = app.wait_for(&import, "a refused trim", |answer| failed_with(answer, "rejected Trim"));
+    let answer = app.wait_for(&import, "a refused trim", |answer| {
+        failed_with(answer, "rejected the request to delete records")
+    });
 
     assert_incomplete(&answer);
     assert_eq!(cluster.consume(&["copy", "--until-end"]), b"0\ntwo\nthree\n");

@@ -29,14 +29,14 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// `expected.json`.
 #[derive(Deserialize)]
-struct Expected {
+struct Expectations {
     backup: String,
     /// Keys that the node of the sample had.
     configuration: String,
     /// Release 0.1.0 has none.
     master_key: Option<String>,
     passwords: BTreeMap<String, String>,
-    idempotent: Written,
+    idempotent: WrittenChannel,
     keys: Vec<String>,
     metrics: Vec<String>,
     /// Checks for the data directory and for a restore.
@@ -45,7 +45,7 @@ struct Expected {
     restored: Vec<Check>,
 }
 
-impl Expected {
+impl Expectations {
     /// The shape of one node in `dir`, which gets the master key of the release.
     fn single_node(&self, dir: &Path, base_port: u16) -> Shape {
         if let Some(key) = &self.master_key {
@@ -59,7 +59,7 @@ impl Expected {
 
 /// A channel of one partition, and its log end.
 #[derive(Deserialize)]
-struct Written {
+struct WrittenChannel {
     channel: String,
     end: i64,
 }
@@ -83,7 +83,7 @@ fn releases() -> Vec<PathBuf> {
     folders
 }
 
-fn expected(release: &Path) -> Expected {
+fn expected(release: &Path) -> Expectations {
     serde_json::from_slice(&std::fs::read(release.join("expected.json")).unwrap()).unwrap()
 }
 
@@ -138,7 +138,7 @@ fn compare<'a>(cluster: &Cluster, checks: impl Iterator<Item = &'a Check>) {
     }
 }
 
-fn check_passwords(cluster: &Cluster, expected: &Expected) {
+fn check_passwords(cluster: &Cluster, expected: &Expectations) {
     require_logins(cluster);
     for (user, password) in &expected.passwords {
         assert!(logs_in(cluster, user, password) && !logs_in(cluster, user, "wrong"), "user {user}");
@@ -146,7 +146,7 @@ fn check_passwords(cluster: &Cluster, expected: &Expected) {
 }
 
 /// Sends the last batch of a channel again, as its producer would after a lost answer. The log must know it.
-fn check_retry(cluster: &Cluster, Written { channel, end }: &Written) {
+fn check_retry(cluster: &Cluster, WrittenChannel { channel, end }: &WrittenChannel) {
     let mut kafka = Kafka::connect(cluster);
     let last = FetchPartition { fetch_offset: end - 1, partition_max_bytes: 1 << 20, ..Default::default() };
     let topic = FetchTopic { topic: channel.clone(), partitions: vec![last], ..Default::default() };
@@ -233,7 +233,7 @@ fn the_configuration_keys_and_metrics_of_every_release_still_exist() {
     let server = program("tidelogd");
     let keys =
         String::from_utf8(output(Command::new(server).arg("--print-config-reference")).stdout).unwrap();
-    let metrics = std::fs::read_to_string(Path::new(ROOT).join("docs/operations/metrics.md")).unwrap();
+    let metrics = std::fs::read_to_string(Path::new(ROOT).join("docs/reference/metrics.md")).unwrap();
     let words = |text: &str| -> Vec<String> {
         let is_of_name = |letter: char| letter.is_alphanumeric() || "_.".contains(letter);
         text.split(|letter| !is_of_name(letter)).map(str::to_owned).collect()

@@ -1,11 +1,15 @@
-//! Logins with a password, for all front-ends.
+//! Every front-end must check passwords, and a failed login must not reveal which users exist. So all
+//! front-ends use the same steps, for known and unknown users:
 //!
-//! 1. [`Users`] finds the keys of the user, or keys that nobody can have if there is no such user.
-//! 2. [`Hashing`] checks a password in plain text against them. With SCRAM, the front-end checks a proof instead.
+//! 1. [`Users`] finds the keys of the user, which are derived from the password. For an unknown user, it
+//!    returns keys that no password matches.
+//! 2. [`PasswordHasher`] checks a plain-text password against the keys. With SCRAM (RFC 5802), the front-end
+//!    checks the client's proof instead.
 //! 3. The login lasts until the user is removed or gets another password ([`Access::login_ended`]).
 //!
-//! The salt of a user follows from one cluster id and the name, whether the user exists or not, and both cost the same
-//! time. So a login does not reveal which users exist.
+//! SCRAM shows the salt to the client. So the salt follows from a cluster id and the user name, whether the
+//! user exists or not, and both cases take the same time. The exception is a user for whom one of Kafka's tools
+//! has chosen the salt.
 //!
 //! Not here: the messages of a login, sessions, and pauses after a wrong password (`tidelog-server`).
 
@@ -18,15 +22,15 @@ use tidelog_wire::ids::ClusterId;
 use tokio::sync::Semaphore;
 
 use super::Access;
-use crate::effects::{Effects, Later};
+use crate::effects::{BoxedFuture, Effects};
 
 /// Returns the keys of a user, if the user exists.
-type FindKeys<'a> = dyn Fn(&str, ScramHash) -> Option<ScramKeys> + Send + Sync + 'a;
+type KeyLookup<'a> = dyn Fn(&str, ScramHash) -> Option<ScramKeys> + Send + Sync + 'a;
 
 /// The users, as a login sees them.
 pub struct Users<'a> {
     /// Returns the keys of a user, if the user exists.
-    pub keys: Box<FindKeys<'a>>,
+    pub keys: Box<KeyLookup<'a>>,
     /// The cluster to which the salts belong. A restore may change it while a connection is open.
     pub cluster: Box<dyn Fn() -> ClusterId + Send + Sync + 'a>,
 }
@@ -34,16 +38,16 @@ pub struct Users<'a> {
 /// The keys for a login.
 #[derive(Debug)]
 pub struct LoginKeys {
-    /// Those of the user, or of nobody.
+    /// The keys of the user. For an unknown user, keys that no password matches.
     pub keys: ScramKeys,
-    /// Whether the user exists. Nobody can log in with other keys.
+    /// Whether the user exists. If not, the login must fail.
     pub is_known: bool,
 }
 
 /// Limits how many passwords are hashed at the same time. Each takes a processor for milliseconds, so many logins must not
 /// slow down the clients that are logged in.
 #[derive(Debug)]
-pub struct Hashing {
+pub struct PasswordHasher {
     threads: Arc<Semaphore>,
     effects: Effects,
 }
@@ -66,14 +70,14 @@ impl Users<'_> {
     }
 }
 
-impl Hashing {
+impl PasswordHasher {
     /// Hashes at most `threads` passwords at a time.
     #[must_use]
     pub fn new(threads: usize, effects: Effects) -> Self {
         Self { threads: Arc::new(Semaphore::new(threads)), effects }
     }
 
-    /// Whether the user exists, and has this password. The caller limits the time. `None` as for [`Hashing::run`].
+    /// Whether the user exists, and has this password. The caller limits the time. `None` as for [`PasswordHasher::run`].
     pub async fn matches(&self, login: &LoginKeys, password: String) -> Option<bool> {
         let keys = login.keys.clone();
         Some(self.run(move || keys.matches_password(&password)).await? && login.is_known)
@@ -100,10 +104,10 @@ impl<'a> Access<'a> {
         Some(Users { keys: Box::new(move |user: &str, hash| self.scram_keys(user, hash)), cluster })
     }
 
-    /// The [`Hashing`] of a front-end. Each has its own, so the logins of one protocol do not delay those of another.
+    /// The [`PasswordHasher`] of a front-end. Each has its own, so the logins of one protocol do not delay those of another.
     #[must_use]
-    pub fn hashing(self, threads: usize) -> Hashing {
-        Hashing::new(threads, self.context.effects().clone())
+    pub fn hashing(self, threads: usize) -> PasswordHasher {
+        PasswordHasher::new(threads, self.context.effects().clone())
     }
 
     /// Returns what the cluster knows of a user's password, for one hash function. `None` if there is no
@@ -125,7 +129,7 @@ impl<'a> Access<'a> {
     /// Completes once `keys` are no longer those of the user: the user was removed, or has another
     /// password. The connection must then end, because it may belong to somebody else than the user.
     #[must_use]
-    pub fn login_ended(self, user: String, keys: ScramKeys) -> Later<()> {
+    pub fn login_ended(self, user: String, keys: ScramKeys) -> BoxedFuture<()> {
         let watched = self.context.attached().map(|handle| (handle.clone(), handle.watch_catalogue()));
         Box::pin(async move {
             let Ok((node, mut watched)) = watched else { return };

@@ -1,24 +1,25 @@
-//! The token buckets of the quotas on one node.
+//! A quota limits bytes per second, but requests come in bursts and have any size. So each node enforces a
+//! quota with a token bucket that may go into debt.
 //!
-//! 1. A bucket gains its rate continuously, and saves at most [`BURST`] of it.
-//! 2. A request may begin while the bucket has no debt. It takes all its bytes, also if that makes a debt. So a batch
-//!    of any size passes, and the next request waits until it is paid.
+//! 1. A bucket fills continuously at the rate of its quota. It saves at most the bytes of [`BURST`].
+//! 2. A request may begin while the bucket has no debt. The request takes all its bytes, even if that causes
+//!    a debt. So a batch of any size passes, and the next request waits until the debt is paid.
 //!
-//! Clients choose their ids, so the table has a limit. An unused bucket with its whole burst equals a new one, and is
-//! dropped if the table is full. If the table stays full, the further client ids of a user share one bucket. All
-//! other keys consist of the names in quotas and of users, whose number clients cannot raise.
+//! Clients choose their client ids, so the table of buckets needs a limit. A bucket that is unused and has
+//! refilled equals a new bucket, so the table drops such buckets when it reaches its limit. If the table stays
+//! at its limit, all new client ids that fall under the same default quota share one bucket. All other buckets
+//! are named after quotas and users, and clients cannot raise their number.
 //!
 //! Not here: sleeping until a debt is paid (`super::quotas`). The callers pass the time.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_messages::quotas::{CLIENT_ID_BYTES_MAX, Direction, Entity, Name, Quotas};
 use tokio::sync::Notify;
-
-use crate::mutex::Mutex;
 
 /// A bucket saves its rate for so long. That covers late timers, and the round trip of a client that pauses by itself.
 const BURST: Duration = Duration::from_millis(100);

@@ -1,23 +1,29 @@
-//! Revoked certificates: the checks of clients that have a certificate, and the checks before a revocation.
+//! A stolen certificate must stop working on all nodes. But revoking the wrong certificate could stop the
+//! cluster, or lock the administrator out. This module checks revocations, and the clients that have a
+//! certificate.
 //!
-//! 1. The leader of the meta group asks all connected nodes for their certificates. It refuses a revocation that
-//!    would leave a group without a majority, or the caller without its certificate. It handles one at a time, so
-//!    two revocations cannot take a majority together.
-//! 2. The revocation is one entry in the meta group. Each node that has applied it refuses all calls with the
-//!    certificate, also forwarded ones, and ends its connections.
-//! 3. A node that lacks the entry is cut off within 10 s. It then serves only native administrators, and changes
-//!    the catalogue for none of them. Without `Limits::admins_when_cut_off` it only describes its state to them.
+//! 1. The leader of the meta group asks all connected nodes for their certificates. It refuses a revocation
+//!    that would leave a raft group without a majority, or the caller without its certificate. The leader
+//!    handles one revocation at a time, so two revocations cannot destroy a majority together. The caller can
+//!    skip these checks with `force`.
+//! 2. The revocation is one entry in the meta group. A node that has applied the entry refuses all calls with
+//!    the certificate, including forwarded calls, and closes the connections that use it.
+//! 3. A node that lacks the entry is *cut off* within 10 s: it can no longer confirm with a majority that its
+//!    catalogue, the replicated metadata of the cluster, is current. That node then serves only administrators
+//!    on the native protocol, and does not change the catalogue for them. Without
+//!    `Limits::admins_when_cut_off`, the node only describes its state to administrators.
 //!
 //! Not here: connections between nodes (`tidelog_consensus::transport`), and authorities (`tidelog_tls`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{Answer, typed};
 use tidelog_node::runtime::Confirmation;
 use tidelog_state::access::AccessChange;
-use tidelog_state::cluster::Want;
+use tidelog_state::cluster::WantedRole;
 use tidelog_state::machine::Catalogue;
 use tidelog_tls::{Credentials, HostCredentials, TlsError};
 use tidelog_wire::certificates::{
@@ -27,7 +33,6 @@ use tidelog_wire::ids::{CertificateId, GroupId, NodeId, ReplicaId, TimestampMs};
 
 use super::Access;
 use crate::error::{BrokerError, invalid_request, not_ready};
-use crate::mutex::Mutex;
 
 /// How long the leader waits for the certificates of the other nodes.
 const REPORTS_MAX: Duration = Duration::from_secs(2);
@@ -44,16 +49,16 @@ pub(super) struct Certificates {
 }
 
 /// Counts one connection until it is dropped.
-struct Counted<'a>(&'a Certificates, &'a PeerCertificate);
+struct ConnectionGuard<'a>(&'a Certificates, &'a PeerCertificate);
 
-impl<'a> Counted<'a> {
+impl<'a> ConnectionGuard<'a> {
     fn new(all: &'a Certificates, peer: &'a PeerCertificate) -> Self {
         *all.connected.lock().entry(peer.clone()).or_default() += 1;
         Self(all, peer)
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
         let mut connected = self.0.connected.lock();
         if let Some((peer, count @ 2..)) = connected.remove_entry(self.1) {
@@ -73,7 +78,7 @@ impl<'a> Access<'a> {
     /// Completes once the certificate of a client is revoked, at once if it is already. The connection must then
     /// end. Until then, the status of this node lists the certificate.
     pub async fn certificate_revoked(self, peer: &PeerCertificate) -> TlsError {
-        let _counted = Counted::new(&self.shared.certificates, peer);
+        let _counted = ConnectionGuard::new(&self.shared.certificates, peer);
         let mut watched = loop {
             match self.context.handle() {
                 Some(handle) => break handle.watch_catalogue(),
@@ -147,7 +152,8 @@ impl<'a> Access<'a> {
         self.propose_access(AccessChange::Revoke { id, revocation }).await
     }
 
-    /// Waits until no other revocation is under way. Its holder cannot undo a revocation from before the turn.
+    /// Waits until no other revocation is under way. Then checks the caller's certificate again, so that a
+    /// caller whose certificate was just revoked cannot undo that.
     pub(super) async fn revocation_turn(self) -> Result<tokio::sync::MutexGuard<'a, ()>, BrokerError> {
         self.context.check_leads(self.context.open()?, GroupId::META)?;
         let revoking = &self.shared.certificates.revoking;
@@ -255,6 +261,6 @@ fn has_majority(catalogue: &Catalogue, group: GroupId, alive: &BTreeSet<NodeId>)
         return suffices(&reported.voters) && (reported.outgoing.is_empty() || suffices(&reported.outgoing));
     }
 
-    let wanted = placement.wanted().filter(|(_, replica)| replica.want == Want::Voter);
+    let wanted = placement.wanted().filter(|(_, replica)| replica.want == WantedRole::Voter);
     suffices(&wanted.map(|(id, _)| id).collect::<Vec<_>>())
 }

@@ -1,15 +1,23 @@
-//! Quotas: lets the requests of a connection wait until their [bucket](super::buckets) has no debt.
+//! A client must not exceed its quota, however many connections it opens. So each request waits until its
+//! [token bucket](super::buckets) has no debt.
 //!
-//! 1. The front-end asks its [`Meter`] before it takes memory for a request. So a waiting request holds none.
-//! 2. The requests of a bucket begin in the order of their arrival, one for each paid debt. So any number of
-//!    connections writes at most one request more than the quota allows.
-//! 3. The size of a fetch is unknown before. It pays as much as its predecessor got, and the difference afterwards.
-//!    Otherwise all waiting fetches would begin at the same moment.
-//! 4. A front-end may give up the wait of a fetch, and answer without records. The next fetch of the connection then
-//!    gets the same place in the queue, so nobody starves. A client that does not come back delays nobody.
+//! 1. The front-end asks its [`Meter`] before it takes memory for a request. So a waiting request holds no
+//!    memory.
+//! 2. The requests of a bucket begin in the order of their arrival, and each request waits until the debt of
+//!    the previous request is paid. So all connections together write at most one request more than the quota
+//!    allows.
+//! 3. The size of a fetch is not known in advance. So a fetch first pays as many bytes as the previous fetch
+//!    got, and settles the difference afterwards. Otherwise all waiting fetches would begin at the same
+//!    moment.
+//! 4. A front-end may stop the wait of a fetch, and answer without records. The next fetch of the connection
+//!    then gets the same place in the queue, so no client starves. A client that does not return delays no
+//!    other client.
 //!
-//! A request pays only when it begins, and gets the payment back if it does not arrive completely. A wait ends when the
-//! node stops, and follows a change of the quota.
+//! A produce request loses its turn for a moment around the time at which its client would resend it
+//! ([`Meter::admit_timed_produce`]). Otherwise the log could get both the request and its repetition.
+//!
+//! A request pays only when it begins, and gets a refund if it does not arrive completely. A wait ends when
+//! the node stops, and adapts when the quota changes.
 //!
 //! Not here: listing and changing quotas (`super::users`).
 
@@ -18,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tidelog_messages::access::Principal;
 use tidelog_messages::protocol::{Answer, ErrorReply, Request, ScanItem, SearchAnswer, SearchRequest};
 use tidelog_messages::quotas::{ANONYMOUS, Direction};
@@ -25,10 +34,9 @@ use tidelog_wire::ids::LogId;
 use tidelog_wire::lengths::{narrow, wide};
 
 use super::buckets::Bucket;
-use super::{Access, Shared};
+use super::{Access, AccessState};
 use crate::context::Context;
 use crate::error::BrokerError;
-use crate::mutex::Mutex;
 
 /// Longest sleep before the first waiting request looks at its quota again.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
@@ -38,7 +46,7 @@ const COUNTED_MIN: Duration = Duration::from_millis(1);
 const ANNOUNCED_MAX: Duration = Duration::from_secs(5);
 /// Longest further pause of a producer, because of the requests that wait.
 const BACKLOG_MAX: Duration = Duration::from_secs(25);
-/// Most time that a request gets for its append, before its client gives it up.
+/// An append does not begin within this time before its client's timeout. Short timeouts get a smaller margin.
 const MARGIN_MAX: Duration = Duration::from_millis(500);
 /// What a page of decoded records pays in advance.
 const PAGE_BYTES: u64 = 1 << 20;
@@ -49,38 +57,38 @@ const REMEMBERED_MAX: usize = 1024;
 #[derive(Debug)]
 pub struct Meter {
     context: Arc<Context>,
-    shared: Arc<Shared>,
+    shared: Arc<AccessState>,
     /// The key is that of [`Meter::admit_fetch`].
-    fetches: Mutex<BTreeMap<Option<LogId>, Fetches>>,
+    fetches: Mutex<BTreeMap<Option<LogId>, FetchHistory>>,
 }
 
 /// What a fetch takes over from its predecessors.
 #[derive(Clone, Copy, Debug, Default)]
-struct Fetches {
-    /// The bytes that the last admitted one has got.
+struct FetchHistory {
+    /// The bytes that the last admitted fetch has got.
     bytes: u64,
-    /// The arrival of the first one after the last admission.
+    /// The arrival of the first fetch after the last admitted fetch.
     waiting_since: Option<Duration>,
 }
 
-/// A request under a quota that may begin. If it is dropped before [`Admitted::settle_produce`] or
+/// A request under a quota that may begin. If it is dropped before [`QuotaPermit::settle_produce`] or
 /// [`Meter::settle_fetch`], it costs nothing.
 #[derive(Debug)]
-pub struct Admitted {
+pub struct QuotaPermit {
     bucket: Arc<Bucket>,
     direction: Direction,
     /// Bytes that are paid, but not settled.
     prepaid: u64,
 }
 
-impl Admitted {
+impl QuotaPermit {
     /// Makes the payment of a produce request final, once all of its bytes have arrived.
     pub const fn settle_produce(&mut self) {
         self.prepaid = 0;
     }
 }
 
-impl Drop for Admitted {
+impl Drop for QuotaPermit {
     fn drop(&mut self) {
         if self.prepaid > 0 {
             self.bucket.refund(self.prepaid);
@@ -104,7 +112,7 @@ impl Access<'_> {
             let turn =
                 self.context.effects().timeout(wait_max, Box::pin(meter.admit_produce(None, bytes))).await;
             let late = BrokerError::OverQuota { node: self.context.node(), seconds: wait_max.as_secs() };
-            turn.map_err(|_| late.reply())?.iter_mut().for_each(Admitted::settle_produce);
+            turn.map_err(|_| late.reply())?.iter_mut().for_each(QuotaPermit::settle_produce);
         }
         Ok(())
     }
@@ -168,7 +176,7 @@ impl Meter {
 
     /// Waits until the client may write, and counts `bytes`. `None` if it has no quota, or if the node stops. Also
     /// `None` if it may write to no channel: it could otherwise block a bucket that it shares with others.
-    pub async fn admit_produce(&self, client_id: Option<&str>, bytes: usize) -> Option<Admitted> {
+    pub async fn admit_produce(&self, client_id: Option<&str>, bytes: usize) -> Option<QuotaPermit> {
         if !self.context.may_write() {
             return None;
         }
@@ -180,14 +188,15 @@ impl Meter {
     /// Around these times the request lets others pass, and keeps its place. An append would race with the client's timer,
     /// and the log would get both the request and its repetition.
     ///
-    /// The client's timer has begun now, or as early as the `backlog` of its connection, if the request was behind others.
+    /// The client's timer began between `backlog` ago and now, because the request may have waited behind other
+    /// requests of its connection.
     pub async fn admit_timed_produce(
         &self,
         client_id: Option<&str>,
         bytes: usize,
         timeout: Duration,
         backlog: Duration,
-    ) -> Option<Admitted> {
+    ) -> Option<QuotaPermit> {
         let effects = self.context.effects();
         let since = self.now();
         while self.context.may_write() && !self.context.is_stopping() {
@@ -207,7 +216,7 @@ impl Meter {
     }
 
     /// Waits until the client may read a page of decoded records. Call [`Meter::settle_fetch`] afterwards.
-    pub(crate) async fn admit_page(&self) -> Option<Admitted> {
+    pub(crate) async fn admit_page(&self) -> Option<QuotaPermit> {
         self.admit(Direction::Consume, None, PAGE_BYTES, self.now()).await
     }
 
@@ -215,7 +224,7 @@ impl Meter {
     /// that a connection runs at the same time. Call [`Meter::settle_fetch`] after the fetch.
     ///
     /// If the call is cancelled, the next one with the same `log` continues at its place in the queue.
-    pub async fn admit_fetch(&self, client_id: Option<&str>, log: Option<LogId>) -> Option<Admitted> {
+    pub async fn admit_fetch(&self, client_id: Option<&str>, log: Option<LogId>) -> Option<QuotaPermit> {
         let now = self.now();
         let (expected, since) =
             self.remember(log, |last| (last.bytes, *last.waiting_since.get_or_insert(now)));
@@ -225,12 +234,12 @@ impl Meter {
     }
 
     /// The size to which the front-end limits the answer, so that its debt is short. One batch may still exceed it.
-    pub fn fetch_bytes_max(&self, admitted: &Admitted) -> usize {
+    pub fn fetch_bytes_max(&self, admitted: &QuotaPermit) -> usize {
         narrow(admitted.bucket.burst_bytes(self.now())).max(1)
     }
 
     /// Counts the `bytes` of the batches that a fetch has got.
-    pub fn settle_fetch(&self, admitted: &mut Admitted, log: Option<LogId>, bytes: usize) {
+    pub fn settle_fetch(&self, admitted: &mut QuotaPermit, log: Option<LogId>, bytes: usize) {
         let prepaid = std::mem::take(&mut admitted.prepaid);
         admitted.bucket.take(wide(bytes), prepaid, self.now());
         self.remember(log, |last| last.bytes = wide(bytes));
@@ -240,7 +249,7 @@ impl Meter {
     ///
     /// A producer pauses until the waiting requests have had their turns. The Java client adds that time to the timeouts
     /// of its requests in flight, and so repeats none of them.
-    pub fn throttle_time(&self, admitted: &Admitted) -> Duration {
+    pub fn throttle_time(&self, admitted: &QuotaPermit) -> Duration {
         let mut pause = admitted.bucket.debt(self.now()).min(ANNOUNCED_MAX);
         if admitted.direction == Direction::Produce {
             pause += admitted.bucket.backlog(self.now()).min(BACKLOG_MAX);
@@ -255,7 +264,7 @@ impl Meter {
         client_id: Option<&str>,
         bytes: u64,
         since: Duration,
-    ) -> Option<Admitted> {
+    ) -> Option<QuotaPermit> {
         // Repeats only if the client has got another bucket.
         loop {
             let bucket = self.bucket(direction, client_id)?;
@@ -271,7 +280,7 @@ impl Meter {
                 if debt.is_zero() {
                     bucket.take(bytes, 0, now);
                     self.count(direction, "enforced", now.saturating_sub(since));
-                    return Some(Admitted { bucket: Arc::clone(&bucket), direction, prepaid: bytes });
+                    return Some(QuotaPermit { bucket: Arc::clone(&bucket), direction, prepaid: bytes });
                 }
 
                 tokio::select! {
@@ -300,7 +309,7 @@ impl Meter {
     }
 
     /// Changes what the connection remembers of the fetches of `log`. An entry that says nothing is removed.
-    fn remember<T>(&self, log: Option<LogId>, change: impl FnOnce(&mut Fetches) -> T) -> T {
+    fn remember<T>(&self, log: Option<LogId>, change: impl FnOnce(&mut FetchHistory) -> T) -> T {
         let mut fetches = self.fetches.lock();
         let mut last = fetches.remove(&log).unwrap_or_default();
         let result = change(&mut last);

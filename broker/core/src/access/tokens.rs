@@ -1,10 +1,13 @@
-//! Logins with the token of an OIDC provider, for all front-ends.
+//! A client may log in with the token of an OIDC provider, but the provider does not know which names are
+//! valid in this cluster. So all front-ends check a token in two steps:
 //!
-//! 1. [`Tokens`] says whom the provider vouches for.
-//! 2. The broker checks that this name and these roles are valid here, and that the name belongs to nobody else.
+//! 1. [`Tokens`] verifies the token, and returns the name and the roles in it.
+//! 2. The broker checks that the name and the roles are valid here, and that the name belongs to nobody else.
+//!    It refuses the name of a user who has a password, and a name that `access.admins` covers only without the
+//!    provider's prefix for user names.
 //!
-//! It never shortens a name or drops a role: the first could give the rights of another user, and the second could escape a
-//! denial.
+//! The broker never shortens a name, because that could grant the rights of another user. It never drops a
+//! role, because that could escape a denial.
 //!
 //! Not here: signatures and claims (`tidelog-oidc`), and sessions (`tidelog-server`).
 
@@ -17,7 +20,7 @@ use tidelog_state::cluster::events::quoted;
 use tidelog_wire::codes::{Coded, ErrorText};
 
 use super::Access;
-use crate::effects::Later;
+use crate::effects::BoxedFuture;
 use crate::error::BrokerError;
 
 /// The OIDC providers of a node.
@@ -145,7 +148,7 @@ impl Access<'_> {
 
     /// Completes once `user` gets a password. A login with a token must then end, because the name is somebody else's.
     #[must_use]
-    pub fn token_login_ended(self, user: String) -> Later<()> {
+    pub fn token_login_ended(self, user: String) -> BoxedFuture<()> {
         let watched = self.context.attached().map(|handle| handle.watch_catalogue());
         Box::pin(async move {
             let Ok(mut watched) = watched else { return };

@@ -1,8 +1,9 @@
-//! Users, permissions and quotas: lists and changes for administrators.
+//! Administrators need to list and change users, permissions and quotas while clients are connected.
 //!
-//! Each change is one entry in the meta group. Other nodes apply it within moments, or stop to serve within
-//! 10 s. Open connections have the new permissions from then on. Those of a removed user, or with an old
-//! password, end.
+//! Each change is one entry in the meta group. A node that cannot reach a majority may miss the entry, so it
+//! stops serving clients other than administrators within 10 s. Once a node has applied the entry, its open
+//! connections have the new permissions. The node closes the connections of a removed user, and the connections
+//! that used an old password.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -94,7 +95,8 @@ impl Access<'_> {
         self.propose_access(change).await
     }
 
-    /// Makes the checks of the plain requests. The entry itself decides what stays removed.
+    /// Restores a rule, quota, user or revocation from the archive, with the same checks as for creating it.
+    /// Apply decides whether an item that an administrator has removed stays removed.
     async fn restore_access(self, item: ArchivedAccess) -> Result<Answer, BrokerError> {
         let catalogue = self.context.confirmed_catalogue(Operation::Alter).await?;
         let mut turn = None;
@@ -138,7 +140,8 @@ impl Access<'_> {
         Ok(rule)
     }
 
-    /// Whether the user has these keys, if it exists. Different keys may have sealed the two.
+    /// Whether the user has these keys, if it exists. The stored keys and the given keys may be encrypted
+    /// differently, so both are decrypted first.
     fn has_password(
         self,
         catalogue: &Catalogue,

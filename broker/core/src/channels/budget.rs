@@ -1,7 +1,10 @@
-//! A principal's share of the channels and partitions of the cluster.
+//! One principal must not use up the channels and partitions that the cluster can have. So each principal
+//! gets a share: at most three quarters of what the other principals leave. Administrators have no share, and
+//! only the limits of the cluster apply to them.
 //!
-//! Channels have no owner. So a channel counts for each principal that may create or alter it. That needs no state, and all
-//! nodes count alike. Requests that run on different nodes at the same time do not see each other.
+//! Channels have no owner, so a channel counts for each principal that may create or alter it. This rule
+//! needs no state, and all nodes get the same count. Concurrent requests on different nodes do not see each
+//! other, so together they can exceed a share.
 
 use std::sync::Arc;
 
@@ -10,7 +13,7 @@ use tidelog_state::channels::Channel;
 
 use super::Channels;
 use crate::error::{BrokerError, invalid_request};
-use crate::fairness::{Budget, InUse, Share, Stored};
+use crate::fairness::{Budget, LimitUsage, Share, StoredAmount};
 
 impl Channels<'_> {
     /// Checks that the client may add so many channels and partitions. Keep the result until this node knows them.
@@ -31,8 +34,8 @@ impl Channels<'_> {
         let admit = |what: &str, budget: &Arc<Budget>, amount, size: fn(&Channel) -> u64| {
             let all = catalogue.channels_of_clients().map(size).sum();
             let count =
-                || Stored { own: catalogue.channels_of_clients().filter(is_own).map(size).sum(), all };
-            budget.admit(client, amount, all, count).map_err(|InUse { used, max, .. }| {
+                || StoredAmount { own: catalogue.channels_of_clients().filter(is_own).map(size).sum(), all };
+            budget.admit(client, amount, all, count).map_err(|LimitUsage { used, max, .. }| {
                 invalid_request!(
                     "{client} would have {used} {what}, but its share of the cluster is {max}: delete channels that it \
                      may create or alter"

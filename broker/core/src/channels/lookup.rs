@@ -1,4 +1,7 @@
-//! Looks up channels by name or by UUID, for protocols whose clients know no generations.
+//! Kafka clients name a channel by its name or UUID, but the broker works with logs. A log is identified by its
+//! partition and its *generation*: a number of the channel that changes if the channel is deleted and created
+//! again. This module finds the log of a partition and its leader, and checks the client's permission. It also
+//! computes the leader epoch that Kafka clients see, from the raft term.
 
 use std::sync::Arc;
 
@@ -38,7 +41,7 @@ pub struct FoundChannel {
     generation: Generation,
     handle: NodeHandle,
     catalogue: Arc<Catalogue>,
-    /// Sorted by group.
+    /// Sorted by raft group.
     statuses: Arc<Vec<Arc<GroupStatus>>>,
 }
 

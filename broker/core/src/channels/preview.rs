@@ -1,10 +1,19 @@
-//! Finds the channels in which a change could destroy something. It changes nothing.
+//! A stricter setting can destroy records, so an operator wants a warning before the change. This module
+//! prepares that preview, and changes nothing. It checks the client's permission and the new values, as the
+//! real change would. It also finds the channels that the change affects in one of these ways:
 //!
-//! It compares the effective settings before and after the change. So a default counts only for the channels that inherit it,
-//! and a reset counts if it uncovers a stricter default. Only this module knows which settings can destroy something.
+//! - A limit of retention becomes stricter.
+//! - Compaction begins, or may remove records or tombstones earlier.
+//! - The cluster deletes the channel after a shorter time without use.
+//! - The channel gets more partitions, which changes the partition of a key.
 //!
-//! The other settings destroy nothing. The archive keeps what the local limits remove. `max.compaction.lag.ms`, the dirty ratio
-//! and the ends of segments only hasten a removal that was allowed already.
+//! The module compares the effective settings before and after the change. So a new default counts only for the
+//! channels that inherit it. Resetting a setting counts if that uncovers a stricter default. The limits of
+//! retention are compared by `StricterLimits::between`.
+//!
+//! Some settings remove data, but need no warning. The archive keeps the records that `local.retention.ms` and
+//! `local.retention.bytes` remove from the disks. `max.compaction.lag.ms`, the dirty ratio and the settings
+//! that end a segment only hasten a removal that was already allowed.
 //!
 //! Not here: counting the records (`crate::monitoring`).
 
@@ -24,10 +33,10 @@ use crate::error::BrokerError;
 
 /// A channel whose records a change may affect.
 #[derive(Debug)]
-pub(crate) struct Affected<'a> {
+pub(crate) struct AffectedChannel<'a> {
     pub(crate) channel: &'a Channel,
     pub(crate) limits: StricterLimits,
-    /// Still without its losses.
+    /// The records that the change would remove are not counted yet.
     pub(crate) preview: ChannelPreview,
 }
 
@@ -68,7 +77,7 @@ pub(crate) fn setting_changes(set: &[(String, String)], reset: &[String]) -> BTr
 pub(crate) fn affected<'a>(
     catalogue: &'a Catalogue,
     change: &ProposedChange,
-) -> Result<Vec<Affected<'a>>, BrokerError> {
+) -> Result<Vec<AffectedChannel<'a>>, BrokerError> {
     let (set, reset) = resolved(&setting_changes(&change.set, &change.reset), &Settings::new())?;
     let Some(prefix) = change.channel.strip_suffix(ANY) else {
         let channel = existing(catalogue, &change.channel)?;
@@ -91,7 +100,7 @@ fn compare<'a>(
     before: (&Catalogue, &'a Channel),
     after: (&Catalogue, &Channel),
     partitions: Option<u32>,
-) -> Option<Affected<'a>> {
+) -> Option<AffectedChannel<'a>> {
     let channel = before.1;
     let old = before.0.settings(channel);
     let new = after.0.settings(after.1);
@@ -114,5 +123,5 @@ fn compare<'a>(
     let limits = StricterLimits::between(before, after);
     let is_affected =
         limits != StricterLimits::default() || preview.unused_ms.is_some() || preview.affects_any_record();
-    is_affected.then_some(Affected { channel, limits, preview })
+    is_affected.then_some(AffectedChannel { channel, limits, preview })
 }

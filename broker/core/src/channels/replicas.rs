@@ -1,7 +1,10 @@
-//! Changes the number of replicas of a channel, and says how far that is.
+//! An operator wants more or fewer replicas of an existing channel. This module makes that change, and
+//! reports its progress.
 //!
-//! The change is one entry of the meta group. The cluster then splits groups and moves replicas by itself. Meanwhile the
-//! channel is under-replicated, which no tenant may cause alone. So the change needs a permission for the cluster, as in Kafka.
+//! The change is one entry in the meta group. The cluster then splits raft groups and moves replicas by
+//! itself. Meanwhile the channel is under-replicated, and a client that has permissions only for the channel
+//! must not be able to cause that. So the change also needs the permission `alter` for the cluster, as in
+//! Kafka.
 
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::ReplicaProgress;

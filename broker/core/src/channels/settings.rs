@@ -1,10 +1,12 @@
-//! Settings of channels as clients know them: by name, with text values.
+//! Clients know the settings of a channel by name, and send their values as text. This module checks, changes
+//! and describes settings in that form.
 //!
 //! The table of [`Setting`] decides which names and values exist. This module adds what depends on the
-//! cluster: the defaults of the node, and the two values whose promise only some clusters keep.
+//! cluster: the defaults of the node, and two checks. `min.insync.replicas` must not exceed a majority of the
+//! channel's replicas, and `remote.storage.enable` needs an archive. A restore skips both checks.
 //!
-//! The name `logs.*` stands for all channels with the prefix `logs.`, now and later. Its settings are the
-//! defaults of these channels.
+//! A name with a star sets defaults. For example, the settings of `logs.*` are the defaults of all present
+//! and future channels whose names begin with `logs.`.
 //!
 //! Not here: how the catalogue stores settings ([`tidelog_state::channels::settings`]).
 

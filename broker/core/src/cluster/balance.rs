@@ -1,11 +1,13 @@
-//! The balance of the cluster for operators: its plan, and its settings.
+//! Operators want to know whether the load is spread evenly, and which moves are planned. This module
+//! describes the plan, and changes the settings of the balancer.
 //!
-//! The leader of the meta group plans by itself, and only it knows the loads. So it answers here.
+//! The leader of the meta group answers, because it makes the plan and only it knows the loads.
 //!
-//! An empty plan alone proves nothing: loads may be unknown, or no move may be possible. So [`state`] says "balanced" only
-//! after it has ruled these out.
+//! An empty plan does not prove a balance: the loads may be unknown, or no move may be possible. So [`state`]
+//! says "balanced" only after it has ruled out both cases.
 //!
-//! Not here: which moves are made (`tidelog_node::placement`), and what needs observation over time (`monitoring`).
+//! Not here: which moves are made (`tidelog_node::placement`), and finding stuck moves, which needs observation
+//! over time (`monitoring`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,9 +34,10 @@ const ASSUMED_BYTES_PER_SECOND: u64 = 100 << 20;
 const MOVES_MAX: usize = 10_000;
 
 impl<'a> ClusterAdmin<'a> {
-    /// Lists the steps of repairs and removals, and the changes of leaders, as text. Commands wait until these lists are
-    /// empty, so they lack what a pause can hold back. Unless `dry_run`, this node also hands over the groups that it
-    /// should not lead. Other leaders hand over without a request. Returns [`Answer::Balance`].
+    /// Lists the steps of repairs and removals, and the changes of leaders, as text. The command line waits
+    /// until these lists are empty, so they leave out the moves of replicas that a paused balancer would hold
+    /// back. Unless `dry_run`, this node also hands over the raft groups that it should not lead. Other leaders
+    /// hand over without a request. Returns [`Answer::Balance`].
     ///
     /// # Errors
     /// [`BrokerError`] of the first hand-over that failed. The ones before it are done.
@@ -58,7 +61,7 @@ impl<'a> ClusterAdmin<'a> {
     /// The plan. `health` gives the progress of copies, and the findings that block moves.
     pub(crate) async fn balance_plan(self, health: &Health) -> Result<BalancePlan, BrokerError> {
         let handle = self.meta_leader(Operation::Describe)?;
-        // Loads that arrive during the dry run must not vouch for it.
+        // Read the loads first. Loads that arrive during the dry run must not make its plan look measured.
         let catalogue = handle.catalogue();
         let loads = handle.loads();
         let nodes = node_loads(handle);
@@ -83,13 +86,14 @@ impl<'a> ClusterAdmin<'a> {
         moves.iter_mut().for_each(|step| step.bytes_done = bytes_done(step, health).unwrap_or(0));
 
         let has_duties = coming.iter().any(|step| !step.for_balance);
-        // Moves for the balance follow the duties, so they say nothing about those.
+        // Duties are repairs and removals. Moves for the balance come after them, so a planned move for the
+        // balance does not prove that the duties can proceed.
         if !coming.iter().any(|step| step.under_way || (step.for_balance && !has_duties)) {
             reasons.extend(self.obstacles().await?);
         }
 
         self.context.check_leads(handle, GroupId::META)?;
-        let facts = Facts {
+        let facts = BalanceFacts {
             is_stuck: health.findings.iter().any(|finding| finding.kind == FindingKind::MoveStuck),
             is_moving: moves.iter().any(|step| step.under_way) || (has_duties && reasons.is_empty()),
             is_hindered: !reasons.is_empty(),
@@ -155,7 +159,7 @@ impl<'a> ClusterAdmin<'a> {
 
 /// What decides the state of the balance.
 #[derive(Clone, Copy, Debug, Default)]
-struct Facts {
+struct BalanceFacts {
     is_stuck: bool,
     is_moving: bool,
     is_hindered: bool,
@@ -165,20 +169,20 @@ struct Facts {
     is_measured: bool,
 }
 
-const fn state(facts: Facts) -> BalanceState {
+const fn state(facts: BalanceFacts) -> BalanceState {
     match facts {
-        Facts { is_moving: true, is_stuck: false, .. } => BalanceState::Moving,
-        Facts { is_hindered: true, has_moves: false, .. } | Facts { is_stuck: true, .. } => {
+        BalanceFacts { is_moving: true, is_stuck: false, .. } => BalanceState::Moving,
+        BalanceFacts { is_hindered: true, has_moves: false, .. } | BalanceFacts { is_stuck: true, .. } => {
             BalanceState::Blocked
         }
-        Facts { has_moves: true, is_paused: true, .. } => BalanceState::Paused,
-        Facts { is_measured: false, .. } => BalanceState::Measuring,
-        Facts { has_moves: true, .. } => BalanceState::Settling,
-        Facts { .. } => BalanceState::Balanced,
+        BalanceFacts { has_moves: true, is_paused: true, .. } => BalanceState::Paused,
+        BalanceFacts { is_measured: false, .. } => BalanceState::Measuring,
+        BalanceFacts { has_moves: true, .. } => BalanceState::Settling,
+        BalanceFacts { .. } => BalanceState::Balanced,
     }
 }
 
-/// The groups whose preferred leader is connected, has space and has good enough links, but does not lead.
+/// The raft groups whose preferred leader is connected, has space and has good enough links, but does not lead.
 fn hand_overs(handle: &NodeHandle) -> Vec<PlannedMove> {
     let loads = handle.loads();
     let alive = handle.connected();
@@ -189,7 +193,7 @@ fn hand_overs(handle: &NodeHandle) -> Vec<PlannedMove> {
                 alive.contains(&to) && !handle.is_disk_full(to) && !handle.has_worse_links(to, from, group);
             (from != to && is_able).then(|| PlannedMove {
                 group,
-                text: format!("group {group}: leader from node {from} to node {to}"),
+                text: format!("raft group {group}: leader from node {from} to node {to}"),
                 is_leader_change: true,
                 to: Some(to),
                 bytes: Some(0),
@@ -290,16 +294,19 @@ mod tests {
 
     #[test]
     fn an_empty_plan_means_balanced_only_if_all_is_known_and_nothing_hinders() {
-        let known = Facts { is_measured: true, ..Facts::default() };
+        let known = BalanceFacts { is_measured: true, ..BalanceFacts::default() };
         let cases = [
             (known, BalanceState::Balanced),
-            (Facts { is_paused: true, ..known }, BalanceState::Balanced),
-            (Facts { is_measured: false, ..known }, BalanceState::Measuring),
-            (Facts { is_hindered: true, ..known }, BalanceState::Blocked),
-            (Facts { has_moves: true, ..known }, BalanceState::Settling),
-            (Facts { has_moves: true, is_paused: true, ..known }, BalanceState::Paused),
-            (Facts { is_moving: true, is_paused: true, is_hindered: true, ..known }, BalanceState::Moving),
-            (Facts { is_moving: true, is_stuck: true, ..known }, BalanceState::Blocked),
+            (BalanceFacts { is_paused: true, ..known }, BalanceState::Balanced),
+            (BalanceFacts { is_measured: false, ..known }, BalanceState::Measuring),
+            (BalanceFacts { is_hindered: true, ..known }, BalanceState::Blocked),
+            (BalanceFacts { has_moves: true, ..known }, BalanceState::Settling),
+            (BalanceFacts { has_moves: true, is_paused: true, ..known }, BalanceState::Paused),
+            (
+                BalanceFacts { is_moving: true, is_paused: true, is_hindered: true, ..known },
+                BalanceState::Moving,
+            ),
+            (BalanceFacts { is_moving: true, is_stuck: true, ..known }, BalanceState::Blocked),
         ];
         for (facts, expected) in cases {
             assert_eq!(state(facts), expected, "{facts:?}");

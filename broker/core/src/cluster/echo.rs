@@ -1,4 +1,5 @@
-//! Echo requests: they measure the round trip to this node, and from this node to another one.
+//! To tell a slow network from a slow node, an operator needs round-trip times. An echo request measures the
+//! round trip to this node, and optionally from this node to another node.
 
 use std::time::Duration;
 

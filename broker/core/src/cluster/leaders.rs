@@ -1,11 +1,15 @@
-//! Moves leaders to their preferred nodes at the request of a client, from any node.
+//! After a restart, a node may lead fewer raft groups than it should. A client can ask any node to move the
+//! leaders to their preferred nodes, which the placement chooses to spread the load. For each raft group, this
+//! node does the following:
 //!
-//! 1. Ask the preferred node whether it leads. This node may have no replica of the group, and so not know.
-//! 2. If not, ask the leader to hand over.
-//! 3. Ask the preferred node again, because another replica may have won the election.
+//! 1. It asks the preferred node whether it leads. This node may have no replica of the raft group, and so
+//!    may not know.
+//! 2. If the preferred node does not lead, this node asks the leader to transfer the leadership.
+//! 3. It asks the preferred node again, because another replica may have won the election.
 //!
-//! A hand-over is an ordinary election of raft, so it cannot lose an acknowledged record. The cluster makes the same
-//! moves without a request, once the preferred node has kept up for a while.
+//! A leadership transfer is an ordinary raft election, so it cannot lose an acknowledged record (section 3.10
+//! of [Ongaro's thesis](https://github.com/ongardie/dissertation)). The cluster makes the same moves without
+//! a request, once the preferred node has kept up for a while.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,7 +44,7 @@ pub enum Election {
     TimedOut,
 }
 
-/// The group that stores a partition.
+/// The raft group that stores a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionGroup {
     /// Its id.
@@ -50,8 +54,8 @@ pub struct PartitionGroup {
 }
 
 impl ClusterAdmin<'_> {
-    /// The group of each partition, by the name of its channel. Has all channels that take records, also those that
-    /// the client may not see otherwise.
+    /// The raft group of each partition, by the name of its channel. Has all channels that take records, also
+    /// those that the client may not see otherwise.
     pub async fn partition_groups(self) -> Result<BTreeMap<String, Vec<PartitionGroup>>, BrokerError> {
         let catalogue = self.context.confirmed_catalogue(Operation::Describe).await?;
         let live = catalogue.channels().filter(|channel| channel.is_live());
@@ -93,7 +97,7 @@ impl ClusterAdmin<'_> {
 
     async fn elect(self, group: GroupId, preferred: Option<NodeId>) -> Election {
         let Some(to) = preferred else {
-            return Election::Unavailable(format!("group {group} has no voter on an active node"));
+            return Election::Unavailable(format!("raft group {group} has no voter on an active node"));
         };
         if !self.context.connected().contains(&to) {
             return Election::Unavailable(format!("the preferred leader, node {to}, is not connected"));
@@ -126,7 +130,7 @@ impl ClusterAdmin<'_> {
         // A node without a replica of the group knows no leader either, so the catalogue decides
         // whether there is such a group.
         if handle.catalogue().group(group).is_none() {
-            return Err(invalid_request!("there is no group {group}"));
+            return Err(invalid_request!("there is no raft group {group}"));
         }
 
         // An election may have moved the leadership there already.
@@ -134,7 +138,9 @@ impl ClusterAdmin<'_> {
             return self.context.check_leads(handle, group);
         }
         handle.transfer(group, Some(to), self.context.limits().request).await?;
-        self.context.record_move(EventKind::Leader, format!("handed group {group} over to node {to}")).await;
+        self.context
+            .record_move(EventKind::Leader, format!("handed raft group {group} over to node {to}"))
+            .await;
         Ok(())
     }
 }

@@ -1,9 +1,11 @@
-//! Members of the cluster: nodes that leave, and zones.
+//! Operators remove nodes from the cluster and change zones, and an unsafe change could cost a majority. This
+//! module checks such a change and proposes it.
 //!
-//! Each change is one entry in the meta group that states the target. The broker answers once that
-//! entry is committed, and the cluster then moves towards the target without further requests. The
-//! broker refuses an unsafe change before it proposes anything, because only this node knows which
-//! nodes are connected.
+//! The leader of the meta group refuses an unsafe removal before it proposes anything. Apply cannot make that
+//! check, because the replicated state does not say which nodes are connected. A change is an entry in the meta
+//! group that states the target, for example that a node is to be removed. Moving the votes off a node takes
+//! two entries for each raft group. The broker answers once the entries are committed. The cluster then moves
+//! towards the target without further requests.
 
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::EventKind;
@@ -67,7 +69,7 @@ impl ClusterAdmin<'_> {
         self.context.commit_meta(MetaCommand::RemoveZone { zone: zone_name(zone)? }).await
     }
 
-    /// Gives another node the vote in each group in which only `node` votes, if a connected node
+    /// Gives another node the vote in each raft group in which only `node` votes, if a connected node
     /// has a replica of the group. Then `node` can be replaced without loss. Returns once that is
     /// committed.
     pub async fn move_votes(self, node: NodeId) -> Result<(), BrokerError> {

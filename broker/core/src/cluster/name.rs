@@ -1,4 +1,5 @@
-//! The name of the cluster. Every client may see it, as it sees the id.
+//! People tell clusters apart by a name more easily than by an id. This module shows and changes the name.
+//! Every client may see the name, as it may see the id.
 
 use std::time::Duration;
 

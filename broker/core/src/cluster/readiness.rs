@@ -1,10 +1,13 @@
-//! Readiness of a node: whether operators may stop or replace another node without losing records.
+//! During a rolling restart, an operator must know when it is safe to stop or replace the next node. This
+//! module reports whether this node is *ready*: the node has registered in the catalogue (the replicated
+//! metadata of the cluster) since it last started, and the leaders of its raft groups confirm that its replicas
+//! have caught up.
 
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidelog_consensus::core::GroupStatus;
 use tidelog_node::metrics::NodeMetrics;
-use tidelog_node::placement::{Missing, ReplicaReadiness};
+use tidelog_node::placement::{ReplicaReadiness, UnreadyReason};
 use tidelog_node::runtime;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 
@@ -177,13 +180,13 @@ impl ClusterAdmin<'_> {
 
 fn waiting(replica: &ReplicaReadiness) -> Option<WaitingReplica> {
     let missing = match replica.missing? {
-        Missing::NotStarted => "it has not started on this node",
-        Missing::Halted => "it has stopped because of an error",
-        Missing::NoLeader => "no leader confirms its state",
-        Missing::NotVoter => "it does not vote yet",
-        Missing::NotLearner => "it still votes, and should be a learner",
-        Missing::MembersChange => "a change of its group's members is not finished",
-        Missing::Behind => "it lacks committed entries",
+        UnreadyReason::NotStarted => "it has not started on this node",
+        UnreadyReason::Halted => "it has stopped because of an error",
+        UnreadyReason::NoLeader => "no leader confirms its state",
+        UnreadyReason::NotVoter => "it does not vote yet",
+        UnreadyReason::NotLearner => "it still votes, and should be a learner",
+        UnreadyReason::MembersChange => "a change of its group's members is not finished",
+        UnreadyReason::Behind => "it lacks committed entries",
     };
     let ReplicaReadiness { group, replica, held, committed, .. } = *replica;
     Some(WaitingReplica { group, replica, missing, held, committed })

@@ -1,7 +1,8 @@
-//! Views of nodes, groups and channels: one type for each, shared by all front-ends.
+//! All front-ends must describe nodes, raft groups and channels alike. So this module builds one *view* of
+//! each for all of them.
 //!
-//! The views are the types of [`tidelog_messages::protocol`]: the native protocol sends them as they
-//! are, admin HTTP as JSON.
+//! The views are types of [`tidelog_messages::protocol`]. The native protocol sends them as they are, and the
+//! admin API sends them as JSON. The *catalogue* is this node's copy of the replicated metadata of the cluster.
 //!
 //! | about | view | made from |
 //! |---|---|---|
@@ -10,8 +11,10 @@
 //! | a replica of this node | [`GroupInfo`] | the status of the raft core |
 //! | a log of this node | [`LogInfo`] | the reader of the log |
 //!
-//! Not here: members and their targets (`super::members` changes them, [`ClusterAdmin::members`] shows
-//! them).
+//! [`ClusterAdmin::members`] also shows the members of each raft group, and the members that the raft group is
+//! to have.
+//!
+//! Not here: changing the members (`super::members`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +26,7 @@ use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{
     ChannelInfo, ChannelState, ClusterInfo, DamagedRange, DiskInfo, GroupInfo, LogInfo, MemberGroup,
     MemberNode, MetadataInfo, NodeInfo, NodeState, NodeStatus, PartitionInfo, PeerInfo, RecoveryProgress,
-    RemovedInfo, ReplicaRole, Want, WantedReplica,
+    RemovedInfo, ReplicaRole, WantedReplica, WantedRole,
 };
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::NodeHandle;
@@ -107,7 +110,7 @@ impl ClusterAdmin<'_> {
         };
         let new = placement
             .wanted()
-            .filter(|(id, one)| one.want == cluster::Want::Voter && !members.voters.contains(id));
+            .filter(|(id, one)| one.want == cluster::WantedRole::Voter && !members.voters.contains(id));
         new.map(|(_, replica)| replica.node).collect()
     }
 
@@ -350,9 +353,9 @@ fn member_group(group: GroupId, placement: &GroupPlacement, leader: Option<NodeI
         replica: *id,
         node: replica.node,
         want: match replica.want {
-            cluster::Want::Voter => Want::Voter,
-            cluster::Want::Learner => Want::Learner,
-            cluster::Want::Gone => Want::Gone,
+            cluster::WantedRole::Voter => WantedRole::Voter,
+            cluster::WantedRole::Learner => WantedRole::Learner,
+            cluster::WantedRole::Gone => WantedRole::Gone,
         },
     });
 

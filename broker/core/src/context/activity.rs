@@ -1,11 +1,15 @@
-//! The logins, refusals and accesses that this node has not written to the audit log yet.
+//! A client may repeat a login, a refused request or an access thousands of times a second, and the audit log
+//! may be unavailable. So this node cannot write a record for each occurrence. It counts them in a table
+//! until the audit log has them:
 //!
-//! A client may repeat each of them thousands of times a second, and the audit log may be unavailable. So the table counts:
-//! 1. The first occurrence of something is due at once.
-//! 2. Its repetitions are due together, one [`PERIOD`] after its last record. Without any, the table forgets it.
-//! 3. Each client has a share of the table for each kind. Beyond it, the table only counts the client's further occurrences.
+//! 1. The first occurrence of an activity is due for the audit log at once.
+//! 2. Its repetitions are due as one record, one [`PERIOD`] after the previous record. If there were no
+//!    repetitions, the table forgets the activity.
+//! 3. Each client may have a limited number of entries for each kind of activity. Beyond that number, the table
+//!    counts the client's further occurrences in one entry without details. If the whole table is full, it also
+//!    drops the name of the client.
 //!
-//! So nothing waits for the audit log, and a noisy client hides no other one.
+//! So none of these requests waits for the audit log, and one noisy client cannot hide another client.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -51,7 +55,7 @@ pub(crate) struct Activity {
     pub(crate) subject: Option<String>,
 }
 
-/// The owner of a share. A client without a principal has that of its address.
+/// The key by which entries are limited. A client without a principal is identified by its address.
 type Client = (ActivityKind, Option<Principal>, Option<IpAddr>);
 
 impl Activity {
@@ -62,7 +66,7 @@ impl Activity {
 
 /// The content of one record.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Counted {
+pub(crate) struct ActivityCount {
     pub(crate) activity: Activity,
     /// The time of the first of these occurrences.
     pub(crate) time: TimestampMs,
@@ -122,7 +126,7 @@ impl ActivityTable {
     }
 
     /// Takes the records that are due `now`, the oldest first.
-    pub(crate) fn take_due(&mut self, now: Duration) -> Vec<Counted> {
+    pub(crate) fn take_due(&mut self, now: Duration) -> Vec<ActivityCount> {
         let idle = self.entries.extract_if(.., |_, entry| entry.due <= now && entry.count == 0);
         for (activity, _) in idle {
             release(&mut self.of_clients, &activity.client());
@@ -131,7 +135,7 @@ impl ActivityTable {
 
         let mut due = Vec::new();
         for (activity, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.due <= now) {
-            due.push(Counted {
+            due.push(ActivityCount {
                 activity: activity.clone(),
                 time: entry.time,
                 count: std::mem::take(&mut entry.count),
@@ -163,8 +167,11 @@ mod tests {
     #[test]
     fn the_first_occurrence_is_due_at_once_and_its_repetitions_after_a_period() {
         let mut table = ActivityTable::default();
-        let counted =
-            |time, count| Counted { activity: refusal("eve", "orders"), time: TimestampMs(time), count };
+        let counted = |time, count| ActivityCount {
+            activity: refusal("eve", "orders"),
+            time: TimestampMs(time),
+            count,
+        };
         table.note(refusal("eve", "orders"), TimestampMs(1));
         assert_eq!(table.take_due(Duration::ZERO), [counted(1, 1)]);
 

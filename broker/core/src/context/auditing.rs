@@ -1,13 +1,19 @@
-//! What the audit log learns about a caller, and what the caller may do with the audit log.
+//! The audit log must say who did what, but it must not slow down reads or block a repair. This module
+//! collects the facts about a caller, and decides what the caller may do with the audit log. A *tenant* is a
+//! client that may not alter the cluster, and an *operator* is a client that may. The *catalogue* is the
+//! replicated metadata of the cluster. A change waits there until the audit log has its record.
 //!
-//! - A change has the caller's principal and address in its cause. A tenant's changes are slowed down (`super::pace`), and refused
-//!   while too many wait for the audit log. An operator's never are: a repair must work when nothing else does.
-//! - A change in a data group cannot share an entry with its record. So it is made first, and confirmed only once the catalogue has
-//!   the record. A repetition that finds the change made gets a record too, because the first attempt may have none.
+//! - A change of the catalogue carries the caller's principal and address. A tenant's changes are slowed down
+//!   (`super::pace`), and refused while too many changes wait for the audit log. An operator's changes are
+//!   never slowed down or refused in this way, because a repair must work when nothing else does.
+//! - A change in another raft group than the meta group, such as a trim of a log, cannot share a raft entry
+//!   with its audit record. So the node makes the change first, and confirms it only once the catalogue has the
+//!   record. A retry that finds the change already made gets a record too, because the first attempt may have
+//!   none. Moves of leaders or votes, and changes that a client needs before it can read, wait at most 2 s for
+//!   their record and then succeed without it.
 //! - Logins, refusals and accesses are only counted here (`super::activity`), so they never wait.
-//! - A context remembers the channels that it has read and written. Each later access costs one lookup.
-//!
-//! A tenant is a client that may not alter the cluster.
+//! - A context remembers the channels that it has read and written. So only its first access to a channel is
+//!   counted, and each later access costs one lookup.
 //!
 //! Not here: writing the records (`crate::monitoring`).
 
@@ -16,6 +22,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::{Operation, Principal, ResourceKind};
 use tidelog_messages::protocol::EventKind;
@@ -27,11 +34,10 @@ use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
 use tidelog_wire::lengths::wide;
 
 use super::Context;
-use super::activity::{Activity, ActivityKind, ActivityTable, Counted};
+use super::activity::{Activity, ActivityCount, ActivityKind, ActivityTable};
 use super::pace::Pace;
 use super::rules::Caller;
 use crate::error::BrokerError;
-use crate::mutex::Mutex;
 
 /// While so many changes wait for the audit log, all tenants must wait. The rest of the outbox is for operators.
 pub(crate) const WAITING_FOR_TENANTS_MAX: usize = WAITING_CHANGES_MAX / 2;
@@ -46,7 +52,7 @@ const LINE_BYTES_MAX: usize = 512;
 
 /// What all contexts of a node share for the audit log.
 #[derive(Debug, Default)]
-pub(super) struct Auditing {
+pub(super) struct AuditState {
     /// Whether anything empties `activity`.
     is_on: AtomicBool,
     activity: Mutex<ActivityTable>,
@@ -56,7 +62,7 @@ pub(super) struct Auditing {
 }
 
 /// The channels that a context has read and written.
-pub(super) type Accessed = Mutex<BTreeSet<(Generation, ActivityKind)>>;
+pub(super) type AccessedChannels = Mutex<BTreeSet<(Generation, ActivityKind)>>;
 
 impl Context {
     /// From now on, the node counts logins, refusals and accesses.
@@ -69,7 +75,7 @@ impl Context {
     }
 
     /// Takes the records that are due at `now`.
-    pub(crate) fn take_activity(&self, now: Duration) -> Vec<Counted> {
+    pub(crate) fn take_activity(&self, now: Duration) -> Vec<ActivityCount> {
         self.shared.auditing.activity.lock().take_due(now)
     }
 

@@ -1,7 +1,10 @@
-//! Reads a current catalogue, and changes it in the name of the caller.
+//! The *catalogue* is the metadata of the cluster, which the meta group replicates. This node's copy may be
+//! old, and the cluster must record who changes the catalogue. This module gives features a current catalogue,
+//! and changes it in the name of the caller.
 //!
-//! A change carries its cause, so its event is atomic with it. A trim or a change of a consumer group belongs to
-//! another raft group. Its event follows the change (`super::auditing`).
+//! A change carries its *cause*: the principal and the address of the caller. So one raft entry stores both the
+//! change and its *event*, the line that tells operators who did what. A trim or a change of a consumer group
+//! belongs to another raft group, so its event is stored after the change (`super::auditing`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,13 @@
-//! The open connections of this node's clients, and the channels from which each has fetched lately.
+//! Operators want to know who is connected, and who reads a channel. So each node lists the open connections
+//! of its clients, with the channels from which each connection has fetched recently.
 //!
-//! 1. A front-end lists a connection once it knows the client, and keeps the [`ListedConnection`] until it closes.
-//! 2. A fetch notes its channel after the check of the permission. It takes only the lock of its own connection.
+//! 1. A front-end lists a connection once it knows the client. It keeps the [`ListedConnection`] until the
+//!    connection closes.
+//! 2. A fetch notes its channel after the permission check. The fetch takes only the lock of its own
+//!    connection.
 //!
-//! The front-ends limit the number of connections. This module limits the texts and the channels of each.
+//! The front-ends limit the number of connections. This module limits the texts and the number of channels of
+//! each connection.
 //!
 //! Not here: the list of the whole cluster (`crate::monitoring`).
 
@@ -12,12 +16,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_messages::access::Principal;
 use tidelog_messages::protocol::{ClientConnection, ClientProtocol};
 use tidelog_wire::ids::{Generation, NodeId, TimestampMs};
 
-use super::{Context, Shared};
-use crate::mutex::Mutex;
+use super::{Context, NodeContext};
 
 /// A connection counts as a reader for so long after a fetch. A Kafka consumer may pause as long between two polls.
 const LATELY: Duration = Duration::from_secs(300);
@@ -39,7 +43,7 @@ pub(crate) struct OpenConnection {
     principal: Mutex<Option<Principal>>,
     client_id: OnceLock<String>,
     software: OnceLock<String>,
-    fetches: Mutex<Fetches>,
+    fetches: Mutex<RecentFetches>,
 }
 
 impl OpenConnection {
@@ -62,7 +66,7 @@ impl OpenConnection {
 }
 
 #[derive(Debug, Default)]
-struct Fetches {
+struct RecentFetches {
     /// Until when each channel counts.
     until: BTreeMap<Generation, Duration>,
     /// Until when a channel counts that had no space.
@@ -70,7 +74,7 @@ struct Fetches {
     sweep_at: Duration,
 }
 
-impl Fetches {
+impl RecentFetches {
     fn note(&mut self, generation: Generation, now: Duration) {
         let until = now.saturating_add(LATELY);
         if now >= self.sweep_at {
@@ -92,7 +96,7 @@ impl Fetches {
 
 /// Keeps a connection in the list until it is dropped.
 pub struct ListedConnection {
-    shared: Arc<Shared>,
+    shared: Arc<NodeContext>,
     number: u64,
     open: Arc<OpenConnection>,
 }
@@ -186,10 +190,10 @@ mod tests {
 
     #[test]
     fn a_channel_without_space_is_unknown_and_old_ones_free_theirs() {
-        let mut fetches = Fetches::default();
+        let mut fetches = RecentFetches::default();
         let late = Generation(u64::MAX);
         (0..).take(CHANNELS_MAX).for_each(|number| fetches.note(Generation(number), Duration::ZERO));
-        let known = |fetches: &Fetches, now| [Generation(0), late].map(|one| fetches.has(one, now));
+        let known = |fetches: &RecentFetches, now| [Generation(0), late].map(|one| fetches.has(one, now));
         assert_eq!(known(&fetches, Duration::ZERO), [Some(true), Some(false)]);
         fetches.note(late, Duration::ZERO);
         assert_eq!(known(&fetches, Duration::ZERO), [Some(true), None]);

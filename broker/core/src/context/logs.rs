@@ -1,4 +1,5 @@
-//! Whether this node leads a log, and whether its replica is current enough for a read.
+//! A follower or a new leader may lack acknowledged records, so not every replica may answer a read. This
+//! module checks whether this node leads a log, and whether its replica is current enough.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ impl Context {
         }
     }
 
-    /// The group that carries `log`. Fails unless this node leads it.
+    /// The raft group that carries `log`. Fails unless this node leads it.
     pub(crate) fn led_group(&self, handle: &NodeHandle, log: LogId) -> Result<GroupId, BrokerError> {
         let group = place::current_group(handle, &handle.catalogue(), log)?;
         self.check_leads(handle, group)?;
@@ -55,7 +56,7 @@ impl Context {
         let reader = handle.reader(log);
         place::check_stays(handle, group, log)?;
         let may_lag = current.is_err();
-        Ok((reader.ok_or_else(|| not_ready!("log {log}"))?, may_lag))
+        Ok((reader.ok_or_else(|| not_ready!("{log:#}"))?, may_lag))
     }
 }
 
@@ -88,7 +89,7 @@ async fn check_settled(
 fn check_current(here: NodeId, group: GroupId, status: Option<&GroupStatus>) -> Result<(), BrokerError> {
     match status.and_then(|status| status.leader) {
         Some(leader) if leader == here && status.is_some_and(|status| status.serves) => Ok(()),
-        Some(leader) if leader == here => Err(not_ready!("group {group}, whose leader is new,")),
+        Some(leader) if leader == here => Err(not_ready!("raft group {group}, whose leader is new,")),
         leader => Err(ProposeError::not_leader(group, leader).into()),
     }
 }

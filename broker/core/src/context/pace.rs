@@ -1,7 +1,9 @@
-//! Slows down a tenant's flood of changes.
+//! Each change stays in the audit log for months, so a *tenant*, a client that may not alter the cluster, must
+//! not flood the audit log with changes such as creating or trimming channels.
 //!
-//! Each change stays in the audit log for months, so their rate must have a limit. A tenant has a token bucket on each node: it may
-//! make [`BURST`] changes at once, and then one in each [`INTERVAL`].
+//! A tenant has a token bucket on each node. It may make [`BURST`] changes at once, and then one change in
+//! each [`INTERVAL`]. A further change waits for its turn, or is refused if the wait would be too long. A
+//! cluster without an audit log paces nobody.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

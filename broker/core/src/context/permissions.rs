@@ -1,33 +1,36 @@
-//! Permissions: who calls the broker, and whether the call is allowed.
+//! A client may do only what its permissions allow, and no front-end may be able to forget the check. So
+//! every public method of the broker that reads or changes data of the cluster begins with a check from this
+//! module. A test compares the list of these methods with the source. The *catalogue* below is the replicated
+//! metadata of the cluster, which has the users and the rules.
 //!
-//! 1. The node itself and the principals in `access.admins` may do everything. A check of their calls
-//!    is one comparison, and one lookup if they have a certificate.
-//! 2. An observer may only describe. A front-end is one until it opens the session of a client.
-//! 3. Everyone else needs a rule of the catalogue that allows the call, and none that denies it. The context of a connection
-//!    keeps the rules for its principal, roles and address ([`super::rules`]), and selects them again when rules or roles change.
-//!    So a check allocates nothing, and stays fast with thousands of rules.
+//! 1. The node itself and the principals in `access.admins` may do everything. Checking their calls costs one
+//!    comparison, and one lookup if they have a certificate.
+//! 2. An observer may only describe. A front-end is an observer until it opens the session of a client.
+//! 3. Every other caller needs a rule in the catalogue that allows the call, and no rule that denies it. The
+//!    context of a connection keeps the rules for its principal, roles and address ([`super::rules`]). It
+//!    selects them again when rules or roles change. So a check allocates nothing, and stays fast with
+//!    thousands of rules.
 //!
-//! The audit log is the exception: no client changes its records, and no prefix in a rule covers it (`super::auditing`).
+//! The audit log is the exception: not even an administrator may change its records, and a rule allows reading
+//! it only if the rule has its whole name (`super::auditing`).
 //!
-//! Every public method that reads or changes data of the cluster begins with a check, so a front-end
-//! cannot forget it. A test compares the list of methods with the source.
-//!
-//! A node that has just started, or that is cut off, may not know the newest users and rules. It then allows
-//! nothing, and asks the client to retry. While its [`Confirmation`] is overdue, it does that instead of each
-//! denial, because clients give up after a denial.
+//! Each node regularly confirms with a majority that its catalogue is current ([`Confirmation`]). A node
+//! without a confirmation since its start, or for 10 s, is *cut off* and may not know the newest users and
+//! rules. It allows nothing that needs a rule, and asks the client to retry. As soon as a confirmation is late,
+//! a node also replaces each denial with a request to retry, because clients give up after a denial.
 //!
 //! | needs | on | calls |
 //! |---|---|---|
 //! | `read` | the channel | fetch, verify, chains, set a cursor |
-//! | `write` | the channel | produce. On any channel: get a producer id |
+//! | `write` | the channel | produce; `write` on at least one channel also allows getting a producer id |
 //! | `create` | the channel or the cluster | create channels |
 //! | `delete` | the channel | delete the channel or its records |
 //! | `alter` | the channel | add partitions |
-//! | `describe` | the channel | metadata, offsets, cursors |
-//! | `alter-configs`, `describe-configs` | the channel; for defaults and quotas, the cluster | settings, quotas |
-//! | `read`, `describe`, `delete` | the consumer group | join and commit, see, delete |
+//! | `describe` | the channel | see its metadata, offsets and cursors |
+//! | `alter-configs`, `describe-configs` | the channel; for defaults and quotas, the cluster | change, or see, settings and quotas |
+//! | `read`, `describe`, `delete` | the consumer group | in this order: join it and commit offsets; see it; delete it |
 //! | `describe` | the cluster | see nodes, users, rules and certificates |
-//! | `alter` | the cluster | change them, and everything inside of consumer groups |
+//! | `alter` | the cluster | change nodes, users, rules and certificates, and everything inside of consumer groups |
 
 use std::sync::Arc;
 
@@ -37,12 +40,12 @@ use tidelog_messages::access::{Attributes, Effect, Operation, Principal, Resourc
 use tidelog_node::runtime::Confirmation;
 use tidelog_state::audit::is_audit_log;
 use tidelog_state::machine::Catalogue;
-use tidelog_wire::ids::{CertificateId, GroupId, LogId};
+use tidelog_wire::ids::{self, CertificateId, GroupId, LogId};
 
 use super::Context;
 use super::rules::Caller;
 use crate::error::{BrokerError, not_ready};
-use crate::fairness::{Budget, InUse, Share, Stored};
+use crate::fairness::{Budget, LimitUsage, Share, StoredAmount};
 use crate::place;
 
 impl Context {
@@ -98,13 +101,13 @@ impl Context {
         amount: u64,
         at_most: u64,
         sizes: impl Iterator<Item = (&'a str, u64)>,
-    ) -> Result<Option<Share>, InUse> {
+    ) -> Result<Option<Share>, LimitUsage> {
         let Some(client) = self.limited_client().filter(|_| amount > 0) else { return Ok(None) };
-        let add = |Stored { own, all }, (name, size)| {
+        let add = |StoredAmount { own, all }, (name, size)| {
             let is_own = self.may(owning, kind, name);
-            Stored { own: if is_own { own + size } else { own }, all: all + size }
+            StoredAmount { own: if is_own { own + size } else { own }, all: all + size }
         };
-        budget.admit(client, amount, at_most, || sizes.fold(Stored::default(), add)).map(Some)
+        budget.admit(client, amount, at_most, || sizes.fold(StoredAmount::default(), add)).map(Some)
     }
 
     /// Whether this node has not confirmed its catalogue since its start, or for too long. It may then
@@ -139,6 +142,18 @@ impl Context {
     /// Whether a permission exists. For lists, which leave out what the client may not see.
     pub fn may(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
         self.allows(operation, kind, Some(name)).unwrap_or(false)
+    }
+
+    /// Returns the `message` of an error with the names of the channels that the client may describe. Other
+    /// channels keep their generation. A front-end calls this just before it sends the message to the client.
+    #[must_use]
+    pub fn with_channel_names(&self, message: &str) -> String {
+        let Some(handle) = self.handle() else { return message.to_owned() };
+        let catalogue = handle.catalogue();
+        ids::with_channel_names(message, |generation| {
+            let name = catalogue.name_of(generation)?;
+            self.may(Operation::Describe, ResourceKind::Channel, name).then_some(name)
+        })
     }
 
     /// Whether the client may create this channel. A rule for the cluster is enough, unless one for the channel denies it.
@@ -213,7 +228,7 @@ impl Context {
         self.deny_unless(allowed, operation, kind, name, || {
             match name.filter(|name| self.may(Operation::Describe, kind, name)) {
                 Some(name) => Resource { kind, name: name.to_owned() }.to_string(),
-                None => format!("log {log}"),
+                None => format!("{log:#}"),
             }
         })
     }

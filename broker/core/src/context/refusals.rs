@@ -1,4 +1,6 @@
-//! Logs refused requests with their client and resource, at a limited rate (`super::throttle`). The audit log counts all of them.
+//! An operator needs to see why a client was refused, but a client must not be able to flood the node's log.
+//! So this module logs refused requests, with their client and resource, at a limited rate
+//! (`super::throttle`). The audit log counts all refusals.
 
 use tidelog_messages::access::Operation;
 use tidelog_state::cluster::events::quoted;

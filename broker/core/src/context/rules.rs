@@ -1,13 +1,15 @@
-//! A client, and the rules for it, arranged for fast checks.
+//! A client may have thousands of access rules, and one request may need a check for each of thousands of
+//! partitions. So a check must not go through all rules. This module arranges the rules of one client in
+//! sets:
 //!
-//! A client may have thousands of rules, and a single request may need a check for each of thousands of
-//! partitions. So a check must not go through all rules:
-//! - Whole names are in a set.
-//! - Prefixes of names, from rules such as `orders-*`, are in another set, without those that begin
-//!   with another one of the set. So the only one that can cover a name is the greatest one that is not
-//!   above the name. Proof: everything between a prefix and the name begins with that prefix.
-//! - Denials have sets of their own. An allowance that a denial covers as a whole is left out, so that it does not count as a
-//!   permission for "any channel".
+//! - One set has the whole names.
+//! - Another set has the prefixes, from rules such as `orders-*`. It leaves out each prefix that begins with
+//!   another prefix of the set. So only one prefix can cover a name: the greatest prefix that does not sort
+//!   after the name. Proof: every text that sorts between a prefix and a name with that prefix begins with
+//!   the prefix too.
+//! - Denials have their own sets. An allowance is left out if a denial covers all of it. Otherwise the
+//!   allowance would still pass the checks that ask for a permission on at least one channel, such as the check
+//!   for a producer id.
 //!
 //! Not here: who is a principal, and what an operation needs ([`super::permissions`]).
 
@@ -15,10 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tidelog_messages::access::{Attributes, Effect, Operation, Principal, ResourceKind, Roles};
 use tidelog_state::access::Acls;
-
-use crate::mutex::Mutex;
 
 /// Who calls a broker.
 #[derive(Debug)]
@@ -133,7 +134,7 @@ impl OwnRules {
 }
 
 impl Names {
-    /// Removes the beginnings that begin with another one.
+    /// Removes the prefixes that begin with another prefix.
     fn drop_covered(&mut self) {
         let mut kept: Option<Arc<str>> = None;
         // In ascending order, the covered ones follow the one that covers them.

@@ -1,14 +1,15 @@
-//! Limits how often something that clients cause is reported.
+//! A client may repeat a request thousands of times a second, and a report of each repetition would flood the
+//! log.
 //!
-//! A client may repeat a request thousands of times a second. So a [`Throttle`] admits each subject once in a period,
-//! and only a few subjects of one client. The next report counts the ones that were left out.
+//! So a [`Throttle`] admits each *subject*, such as the text of a refusal, once in 10 s for each client. In
+//! that time it admits at most 5 subjects of one client, and at most 20 clients. The next report says how many
+//! reports were left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_messages::access::Principal;
-
-use crate::mutex::Mutex;
 
 const PERIOD: Duration = Duration::from_secs(10);
 /// Most subjects of one client in a period.

@@ -1,4 +1,10 @@
-//! An amount with a share for each principal, and the refusals that the verdict reports.
+//! One principal must not use up an amount that all clients need, such as connections or memory. A budget
+//! counts what each principal holds, and refuses more than three quarters of what the other principals leave.
+//! Administrators may take all that is left. Some callers may also overdraw a share, for example for memory
+//! that is in use already.
+//!
+//! A budget remembers recent refusals, so that the health check of the cluster can name a principal whose share
+//! is too small.
 
 #[cfg(test)]
 mod tests;
@@ -7,10 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_messages::access::Principal;
 use tidelog_node::runtime::Clock;
-
-use crate::mutex::Mutex;
 
 /// A refusal is reported for this long.
 const REPORTED: Duration = Duration::from_secs(60);
@@ -28,7 +33,7 @@ const COUNTED: Duration = Duration::from_secs(1);
 
 /// How much of a limit is in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InUse {
+pub struct LimitUsage {
     /// The principal whose share this is. `None` for a limit of all clients together.
     pub owner: Option<Principal>,
     /// The amount, including what was refused.
@@ -58,7 +63,7 @@ struct Refusal {
     time: Duration,
     /// The part of the use that was not stored: what the principal held and asked for.
     unstored: u64,
-    in_use: InUse,
+    in_use: LimitUsage,
     need: Need,
 }
 
@@ -86,10 +91,10 @@ enum Need {
 
 /// The part of a budget that the cluster stores, and that no [`Share`] holds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Stored {
-    /// That of one principal.
+pub(crate) struct StoredAmount {
+    /// The amount that one principal has stored.
     pub(crate) own: u64,
-    /// That of all, including this one.
+    /// The amount that all principals have stored, including `own`.
     pub(crate) all: u64,
 }
 
@@ -126,10 +131,10 @@ impl Budget {
         owner: &Principal,
         amount: u64,
         at_most: u64,
-        count: impl FnOnce() -> Stored,
-    ) -> Result<Share, InUse> {
+        count: impl FnOnce() -> StoredAmount,
+    ) -> Result<Share, LimitUsage> {
         let mut share = self.share(Some(owner));
-        if share.resize_beside(amount, Stored { own: at_most, all: at_most }).is_err() {
+        if share.resize_beside(amount, StoredAmount { own: at_most, all: at_most }).is_err() {
             self.check_recent_count(&share.owner, amount)?;
             share
                 .resize_beside(amount, count())
@@ -144,11 +149,11 @@ impl Budget {
         owner: &Principal,
         amount: u64,
         space: u64,
-    ) -> Result<Share, InUse> {
+    ) -> Result<Share, LimitUsage> {
         let mut share = self.share(Some(owner));
         let missing = self.total.saturating_sub(space);
         share
-            .resize_beside(amount, Stored { own: 0, all: missing })
+            .resize_beside(amount, StoredAmount { own: 0, all: missing })
             .inspect_err(|_| self.note_full(amount, space))?;
         Ok(share)
     }
@@ -170,16 +175,16 @@ impl Budget {
 
     /// Notes that a raft group has refused one more item of `owner`, which has `stored` of them.
     pub(crate) fn note_refused(&self, owner: Option<Principal>, stored: u64) {
-        self.note(&InUse { owner, used: stored.saturating_add(1), max: stored }, 1, |_| Need::Stored);
+        self.note(&LimitUsage { owner, used: stored.saturating_add(1), max: stored }, 1, |_| Need::Stored);
     }
 
     /// The largest part that a principal has of a queue with `space`, if it had `amount` more.
-    fn largest(&self, amount: u64, space: u64) -> Option<InUse> {
+    fn largest(&self, amount: u64, space: u64) -> Option<LimitUsage> {
         let state = self.state.lock();
         let (owner, held) =
             state.used_by.iter().filter(|(owner, _)| owner.is_some()).max_by_key(|(_, held)| **held)?;
         let left = space.min(self.total).saturating_sub(state.used - held);
-        Some(InUse { owner: owner.clone(), used: held.saturating_add(amount), max: share_of(left) })
+        Some(LimitUsage { owner: owner.clone(), used: held.saturating_add(amount), max: share_of(left) })
     }
 
     /// Takes `amount` for `owner` or for an administrator, even beyond its share.
@@ -201,7 +206,7 @@ impl Budget {
     }
 
     /// Counting takes long, and a client may repeat a refused request at once.
-    fn check_recent_count(&self, owner: &Option<Principal>, amount: u64) -> Result<(), InUse> {
+    fn check_recent_count(&self, owner: &Option<Principal>, amount: u64) -> Result<(), LimitUsage> {
         let now = self.clock.now();
         let state = self.state.lock();
         let Some(last) = state.refused.get(owner).filter(|last| now.saturating_sub(last.time) < COUNTED)
@@ -210,11 +215,11 @@ impl Budget {
         };
         let held = state.used_by.get(owner).copied().unwrap_or(0);
         let used = last.in_use.used.saturating_sub(last.unstored).saturating_add(held).saturating_add(amount);
-        if used > last.in_use.max { Err(InUse { used, ..last.in_use.clone() }) } else { Ok(()) }
+        if used > last.in_use.max { Err(LimitUsage { used, ..last.in_use.clone() }) } else { Ok(()) }
     }
 
     /// The largest share that was too small recently.
-    pub(crate) fn recently_refused(&self) -> Option<InUse> {
+    pub(crate) fn recently_refused(&self) -> Option<LimitUsage> {
         let now = self.clock.now();
         let state = self.state.lock();
         state
@@ -227,7 +232,7 @@ impl Budget {
     }
 
     /// `need` gives the need if it begins with this refusal.
-    fn note(&self, in_use: &InUse, asked: u64, need: fn(Duration) -> Need) {
+    fn note(&self, in_use: &LimitUsage, asked: u64, need: fn(Duration) -> Need) {
         let time = self.clock.now();
         let mut state = self.state.lock();
         state.refused.retain(|_, refusal| time.saturating_sub(refusal.time) < REPORTED);
@@ -291,8 +296,8 @@ impl Share {
     ///
     /// # Errors
     /// The owner would have more than its share. Nothing has changed.
-    pub fn resize(&mut self, amount: u64) -> Result<(), InUse> {
-        self.resize_beside(amount, Stored::default())
+    pub fn resize(&mut self, amount: u64) -> Result<(), LimitUsage> {
+        self.resize_beside(amount, StoredAmount::default())
             .inspect_err(|refused| self.budget.note(refused, amount, Need::Held))
     }
 
@@ -305,7 +310,7 @@ impl Share {
         *state.used_by.entry(self.owner.clone()).or_default() += more;
     }
 
-    fn resize_beside(&mut self, amount: u64, stored: Stored) -> Result<(), InUse> {
+    fn resize_beside(&mut self, amount: u64, stored: StoredAmount) -> Result<(), LimitUsage> {
         if amount == self.amount {
             return Ok(());
         }
@@ -318,7 +323,7 @@ impl Share {
         let max = most_of(self.owner.as_ref(), left);
         let used = own.saturating_add(stored.own);
         if amount > self.amount && used > max {
-            return Err(InUse { owner: self.owner.clone(), used, max });
+            return Err(LimitUsage { owner: self.owner.clone(), used, max });
         }
 
         state.used = state.used - std::mem::replace(&mut self.amount, amount) + amount;

@@ -1,15 +1,15 @@
-//! Turns for expensive work, which the principals get one after the other.
+//! With a plain semaphore, a principal with thousands of waiting requests would delay all other principals.
+//! This semaphore limits how many requests of one principal are in its queue, so the principals take turns.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tidelog_messages::access::Principal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::mutex::Mutex;
-
-/// A number of turns for work on threads. A principal has at most that many requests that run or are in the queue. Its others
-/// wait before the queue. So a request waits for one turn of each other principal.
+/// A number of turns for work on threads. A principal has at most that many requests that run or are in the
+/// queue. Its further requests wait outside the queue. So a request waits for one turn of each other principal.
 #[derive(Debug)]
 pub(crate) struct FairSemaphore {
     /// Requests of one principal that run or are in the queue.

@@ -1,4 +1,5 @@
-//! The ways to forward a request, for requests that name the type of their answer.
+//! A feature that forwards a request wants the content of the answer, without matching on all kinds of
+//! answers. These methods forward a typed request, which names the type of its answer.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Requests of tools: list, describe and delete groups, delete offsets.
+//! Kafka's admin tools need to list, describe and delete consumer groups, and to delete their offsets. This
+//! module answers these requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +15,13 @@ use tidelog_state::groups::{ConsumerCommand, ConsumerGroup};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId};
 
-use super::coordinator::{Located, Missing};
+use super::coordinator::{LocatedGroup, MissingGroupPolicy};
 use super::group::{CLASSIC, CONSUMER, Group};
 use super::state::GroupState;
 use super::{ConsumerGroups, positions, subscriptions};
 
 impl ConsumerGroups<'_> {
-    /// The groups in one raft group that the client may see, each with its number of members.
+    /// The consumer groups in one raft group that the client may see, each with its number of members.
     pub(super) fn stored_by(self, group: GroupId) -> Result<Vec<(ListedGroup, usize)>, ErrorCode> {
         let coordinator = self.coordinator()?;
         let empty =
@@ -34,7 +35,7 @@ impl ConsumerGroups<'_> {
             }
         })?;
 
-        // A raft group that was lost for a while may have groups that have moved since.
+        // A raft group that was lost for a while may have consumer groups that have moved since.
         let catalogue = coordinator.node.catalogue();
         found.retain(|name, _| {
             self.may_see(name) && catalogue.claim(name).is_none_or(|claim| claim.group == group)
@@ -42,8 +43,8 @@ impl ConsumerGroups<'_> {
         Ok(found.into_values().collect())
     }
 
-    /// Lists the groups that this node coordinates and the client may see. Tools ask every node. Fails while the list
-    /// would be incomplete.
+    /// Lists the consumer groups that this node coordinates and the client may see. Tools ask every node.
+    /// Fails while the list would be incomplete.
     pub fn list(self) -> Result<Vec<ListedGroup>, ErrorCode> {
         self.context.check_lists().map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
         let mut all = Vec::new();
@@ -54,9 +55,9 @@ impl ConsumerGroups<'_> {
         Ok(all)
     }
 
-    /// Describes a group with its members, but without its name. `None` if there is no such group.
+    /// Describes a consumer group with its members, but without its name. `None` if there is no such group.
     pub async fn describe(self, name: &str) -> Result<Option<DescribedGroup>, ErrorCode> {
-        let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
+        let located = self.locate(Operation::Describe, name, MissingGroupPolicy::Leave).await?;
         let is_stored = located.read(|stored| stored.is_some()).await?;
         let described = located
             .check(|group, _| Ok((group.members() > 0).then(|| with_members(&located.catalogue(), group))))?;
@@ -69,7 +70,7 @@ impl ConsumerGroups<'_> {
         }))
     }
 
-    /// Deletes a group with its offsets, unless it has members.
+    /// Deletes a consumer group with its offsets, unless it has members.
     pub async fn delete(self, name: &str) -> Result<(), ErrorCode> {
         let deleted = self.delete_existing(name).await;
         // Kafka's request also deletes share groups, which have their own record.
@@ -83,7 +84,7 @@ impl ConsumerGroups<'_> {
     }
 
     async fn delete_existing(self, name: &str) -> Result<(), ErrorCode> {
-        let located = self.locate(Operation::Delete, name, Missing::Leave).await?;
+        let located = self.locate(Operation::Delete, name, MissingGroupPolicy::Leave).await?;
         if located.read(|stored| stored.is_some()).await? {
             self.admit_change().await?;
         }
@@ -111,7 +112,7 @@ impl ConsumerGroups<'_> {
     }
 
     pub(super) async fn delete_without_event(self, name: &str) -> Result<(), ErrorCode> {
-        let located = self.locate(Operation::Delete, name, Missing::Leave).await?;
+        let located = self.locate(Operation::Delete, name, MissingGroupPolicy::Leave).await?;
         let mut exists = false;
         let delete = |stored: Option<&ConsumerGroup>, is_settled: bool, _| {
             exists = stored.is_some() || !is_settled;
@@ -121,12 +122,12 @@ impl ConsumerGroups<'_> {
         if exists { Ok(()) } else { Err(ErrorCode::GROUP_ID_NOT_FOUND) }
     }
 
-    /// Deletes offsets of topics that the group does not read.
+    /// Deletes offsets of topics that the consumer group does not read.
     pub async fn delete_offsets(
         self,
         request: OffsetDeleteRequest,
     ) -> Result<OffsetDeleteResponse, ErrorCode> {
-        let located = self.locate(Operation::Delete, &request.group_id, Missing::Leave).await?;
+        let located = self.locate(Operation::Delete, &request.group_id, MissingGroupPolicy::Leave).await?;
         self.admit_change().await?;
         let located = located.with_current_topics().await?;
         let is_stored = located.read(|stored| stored.is_some()).await?;
@@ -173,7 +174,7 @@ impl ConsumerGroups<'_> {
 /// Deletes the offsets that stand for `logs`: with one raft entry, unless it exceeds the limit of an entry. Returns
 /// whether there were any.
 async fn delete_standing_for(
-    located: Located<'_>,
+    located: LocatedGroup<'_>,
     catalogue: &Catalogue,
     logs: &BTreeSet<LogId>,
 ) -> Result<bool, ErrorCode> {
@@ -213,7 +214,7 @@ fn with_members(catalogue: &Catalogue, group: &Group) -> DescribedGroup {
     }
 }
 
-/// Whether the group has an assignor now.
+/// Whether the consumer group has an assignor now.
 fn is_decided(group: &Group) -> bool {
     match group {
         Group::Consumer(_) => true,
@@ -224,7 +225,7 @@ fn is_decided(group: &Group) -> bool {
     }
 }
 
-/// The members of a group, with subscriptions and assignments as classic consumers encode them.
+/// The members of a consumer group, with subscriptions and assignments as classic consumers encode them.
 pub(super) fn members(catalogue: &Catalogue, group: &Group) -> Vec<DescribedGroupMember> {
     let is_decided = is_decided(group);
     match group {

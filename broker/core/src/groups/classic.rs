@@ -1,25 +1,26 @@
-//! A classic consumer group, whose members assign the partitions. Like every group, it is a state
-//! machine without clock, sockets and tasks.
+//! In a classic consumer group, the members assign the partitions themselves. So all members must agree on
+//! who is in the group, and on which member assigns. This module reaches that agreement. It is a state
+//! machine without clock, sockets or tasks.
 //!
-//! The inputs are the requests of members and the time. Joins and syncs may have to wait for other
-//! members, so each has a [`Ticket`], and its answer appears in `out` later. Every ticket gets
-//! exactly one answer.
+//! The inputs are the requests of members and the time. A join or a sync may have to wait for other members.
+//! So each has a [`Ticket`], and its answer appears in `out` later. Every ticket gets exactly one answer.
 //!
-//! One rebalance has two phases:
-//! 1. *Join.* The coordinator waits until all members have joined, at most for the longest rebalance
-//!    timeout of a member. Then it removes the missing members, starts a new epoch, and gives the
-//!    list of members to one of them, the leader.
-//! 2. *Sync.* The leader sends an assignment for each member, and the coordinator passes them on.
+//! A rebalance has two phases:
+//! 1. *Join.* The coordinator waits until all members have joined, at most for the longest rebalance timeout
+//!    of a member. Then it removes the missing members, and starts a new epoch (Kafka's generation). A
+//!    *static* member, which has a `group.instance.id`, stays until its session ends. It gives the list of
+//!    members to one member, the leader.
+//! 2. *Sync.* The leader sends an assignment for each member, and the coordinator passes the assignments on.
 //!
-//! The coordinator does not look at assignments. With an eager assignor, members give up all
-//! partitions before they join. With a cooperative one, they keep them, and join a second time after
-//! they have given up some.
+//! The coordinator is the node that manages the consumer group. It does not look at assignments. With an
+//! eager assignor, members give up all partitions before they join. With a cooperative assignor, members keep
+//! their partitions, and join a second time after they have given up some.
 //!
-//! The group is saved at the end of each phase, when a static member restarts, and when a member is
-//! removed. If the coordinator fails in between, the next one continues with the epoch before. No partition has
-//! moved since then, and the members that wanted a rebalance ask for it again.
+//! The coordinator saves the group at the end of each phase, when a static member restarts, and when a member
+//! is removed. If the coordinator fails in between, the next coordinator continues with the previous epoch.
+//! No partition has moved since then, and the members that wanted a rebalance ask for it again.
 //!
-//! Not here: which group has which name and waits for which time (`shard`).
+//! Not here: finding a consumer group by its name, and running its timers (`shard`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,9 +32,9 @@ use tidelog_state::groups::{Membership, MembershipChange};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 
 use super::member::{MEMBER_BYTES, Member};
-use super::messages::{Answers, Join, Reply, Sender, Sync, Ticket, not_joined, not_synced};
+use super::messages::{Answers, JoinRequest, Reply, Sender, SyncRequest, Ticket, not_joined, not_synced};
 use super::state::{GroupEvent, GroupState};
-use super::stored::{CLASSIC_KIND, Unsaved, read_members, text, text_of};
+use super::stored::{CLASSIC_KIND, UnsavedChanges, read_members, text, text_of};
 use super::subscriptions;
 use crate::limits::GroupSettings;
 
@@ -54,7 +55,7 @@ pub(super) struct ClassicGroup {
     phase_begins: Duration,
     /// End of the current phase.
     phase_ends: Duration,
-    pub(super) unsaved: Unsaved,
+    pub(super) unsaved: UnsavedChanges,
     /// Whether members were removed since the last [`ClassicGroup::settle`].
     has_lost_members: bool,
     /// The bytes of the assignments that a rebalance has ended. They count until the next ones replace them, so that
@@ -115,7 +116,7 @@ impl ClassicGroup {
     }
 
     /// A member joins. The answer comes when the join phase ends.
-    pub(super) fn join(&mut self, now: Duration, ticket: Ticket, join: Join, out: &mut Answers) {
+    pub(super) fn join(&mut self, now: Duration, ticket: Ticket, join: JoinRequest, out: &mut Answers) {
         let member_id = join.sender.member_id.clone();
         let identity = self.check_join(&join).and_then(|()| self.identify(now, &join));
         if identity.is_ok() {
@@ -156,9 +157,38 @@ impl ClassicGroup {
                 out.push((ticket, Reply::Joined(not_joined(error, member_id))));
             }
         }
+        self.assert_consistent();
     }
 
-    fn check_join(&self, join: &Join) -> Result<(), ErrorCode> {
+    /// Checks that the members fit the state of the group. That holds after each request and each timer.
+    fn assert_consistent(&self) {
+        let state = self.state;
+        debug_assert_eq!(
+            state == GroupState::Empty,
+            self.members.is_empty(),
+            "a group is in the state `Empty` exactly while it has no members"
+        );
+        debug_assert!(
+            state == GroupState::PreparingRebalance
+                || self.members.values().all(|member| member.joining.is_none()),
+            "every join is answered when the join phase ends"
+        );
+        debug_assert!(
+            state == GroupState::CompletingRebalance
+                || self.members.values().all(|member| member.syncing.is_none()),
+            "a sync waits only for the assignment of the leader"
+        );
+        debug_assert!(
+            state != GroupState::PreparingRebalance || self.members.values().all(|member| !member.owes_sync),
+            "no member owes a sync during the join phase"
+        );
+        debug_assert!(
+            state == GroupState::Stable || self.members.values().all(|member| member.assignment.is_empty()),
+            "only the members of a stable group have assignments"
+        );
+    }
+
+    fn check_join(&self, join: &JoinRequest) -> Result<(), ErrorCode> {
         let sessions = self.limits.session_min..=self.limits.session_max;
         if !sessions.contains(&join.session_timeout) {
             return Err(ErrorCode::INVALID_SESSION_TIMEOUT);
@@ -186,7 +216,7 @@ impl ClassicGroup {
         self.members.iter().find(|(_, member)| member.instance_id.as_deref() == Some(instance_id))
     }
 
-    fn identify(&mut self, now: Duration, join: &Join) -> Result<Identity, ErrorCode> {
+    fn identify(&mut self, now: Duration, join: &JoinRequest) -> Result<Identity, ErrorCode> {
         let Sender { member_id, instance_id } = &join.sender;
         if let Some((id, _)) = self.with_instance(instance_id.as_deref()) {
             return if member_id.is_empty() {
@@ -226,7 +256,7 @@ impl ClassicGroup {
         ticket: Ticket,
         old: &str,
         new: &str,
-        join: Join,
+        join: JoinRequest,
         out: &mut Answers,
     ) {
         let Some(mut member) = self.members.remove(old) else { return };
@@ -308,7 +338,7 @@ impl ClassicGroup {
         assert!(next.is_some(), "{event:?} cannot happen to a consumer group in state {:?}", self.state);
         self.state = next.unwrap_or(self.state);
         if event != GroupEvent::Rebalance {
-            self.unsaved = Unsaved::Everything;
+            self.unsaved = UnsavedChanges::Everything;
         }
     }
 
@@ -407,7 +437,7 @@ impl ClassicGroup {
     }
 
     /// A member asks for its assignment. The answer comes when the leader has sent it.
-    pub(super) fn sync(&mut self, now: Duration, ticket: Ticket, sync: Sync, out: &mut Answers) {
+    pub(super) fn sync(&mut self, now: Duration, ticket: Ticket, sync: SyncRequest, out: &mut Answers) {
         if let Err(error) = self.check_sync(now, &sync) {
             return out.push((ticket, Reply::Synced(not_synced(error))));
         }
@@ -442,9 +472,10 @@ impl ClassicGroup {
                 out.push((ticket, Reply::Synced(synced)));
             }
         }
+        self.assert_consistent();
     }
 
-    fn check_sync(&mut self, now: Duration, sync: &Sync) -> Result<(), ErrorCode> {
+    fn check_sync(&mut self, now: Duration, sync: &SyncRequest) -> Result<(), ErrorCode> {
         let differs =
             |asked: &Option<String>, known: &str| asked.as_ref().is_some_and(|asked| asked != known);
         self.heartbeat(now, &sync.sender, sync.epoch)?;
@@ -551,6 +582,7 @@ impl ClassicGroup {
             }
         }
         self.try_end_join(now, out);
+        self.assert_consistent();
     }
 
     /// Removes silent members, and ends a phase whose time is over.
@@ -606,7 +638,7 @@ impl ClassicGroup {
     }
 
     /// The bytes that `join` adds, if it comes from a member.
-    pub(super) fn growth(&self, join: &Join) -> Option<usize> {
+    pub(super) fn growth(&self, join: &JoinRequest) -> Option<usize> {
         let Sender { member_id, instance_id } = &join.sender;
         let same_instance = self.with_instance(instance_id.as_deref()).map(|(_, member)| member);
         let member = same_instance.or_else(|| self.members.get(member_id))?;
@@ -615,7 +647,7 @@ impl ClassicGroup {
     }
 }
 
-impl Join {
+impl JoinRequest {
     /// The bytes that each later join of the member replaces.
     pub(super) fn replacing_bytes(&self) -> usize {
         bytes_of([&self.protocol_type, &self.client_id, &self.client_host], &self.protocols)

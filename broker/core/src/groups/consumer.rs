@@ -1,19 +1,24 @@
-//! A consumer protocol group, whose coordinator assigns the partitions (KIP-848). Like every group, it
-//! is a state machine without clock, sockets and tasks.
+//! A classic rebalance waits for all members of a consumer group. With the consumer protocol ([KIP-848]), the
+//! coordinator (the node that manages the consumer group) assigns the partitions, and each member moves on by
+//! itself. This module is such a group. It is a state machine without clock, sockets or tasks.
 //!
-//! Members send heartbeats and nothing else. Each heartbeat is answered at once:
-//! 1. *Assign.* If a member came, left or changed its subscription, or if topics changed, the group
-//!    enters a new epoch. Each member gets a target: the partitions that it will have (`assignors`).
-//! 2. *Release.* A member learns which partitions it must give up. The next heartbeat in which it owns
-//!    none of them confirms that. A member that takes longer than its rebalance timeout is
-//!    removed.
-//! 3. *Take.* The member enters the epoch of the group, and gets those partitions of its target that
-//!    nobody holds. It comes back every second for the others.
+//! Members send only heartbeats, and the group answers each heartbeat at once:
+//! 1. *Assign.* If a member has joined, left or changed its subscription, or if topics have changed, the
+//!    group enters a new epoch, at most every 200 ms. Each member gets a *target*: the partitions that it
+//!    will have (`assignors`).
+//! 2. *Release.* A member learns which partitions it must give up. It confirms the release with the next
+//!    heartbeat in which it owns none of them. The group removes a member that takes longer than its
+//!    rebalance timeout.
+//! 3. *Take.* The member enters the epoch of the group, and gets the partitions of its target that no member
+//!    holds. It asks every second for the other partitions.
 //!
 //! So a partition never has two members, and members keep reading the partitions that do not move.
 //!
-//! The group is saved whenever a member, its subscription, its epoch or its partitions change. The next
-//! coordinator continues with them. It assigns again only if the topics are not those of the last assignment.
+//! The coordinator saves the group whenever a member, its subscription, its epoch or its partitions change.
+//! The next coordinator continues from there. It assigns again only if the topics differ from the topics of
+//! the last assignment.
+//!
+//! [KIP-848]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-848%3A+The+Next+Generation+of+the+Consumer+Rebalance+Protocol
 
 pub(super) mod assignors;
 pub(super) mod members;
@@ -28,10 +33,10 @@ use tidelog_state::groups::{Membership, MembershipChange};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::LogId;
 
-use super::messages::{Heard, Heartbeat, Sender};
+use super::messages::{Heartbeat, HeartbeatAnswer, Sender};
 use super::patterns::Pattern;
 use super::positions::Topic;
-use super::stored::{CONSUMER_KIND, Unsaved, read_members};
+use super::stored::{CONSUMER_KIND, UnsavedChanges, read_members};
 use crate::limits::GroupSettings;
 use assignors::{Assignor, Plan};
 use members::{AWAY, ConsumerMember};
@@ -46,14 +51,14 @@ const ASSIGN_EVERY: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Finds a topic by its name.
-pub(super) type Find<'a> = &'a dyn Fn(&str) -> Option<Topic>;
+pub(super) type TopicLookup<'a> = &'a dyn Fn(&str) -> Option<Topic>;
 
 /// Whether the targets fit the members and topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Targets {
     /// They fit the topics with this digest.
     Current(u64),
-    /// As `Current`, according to the last coordinator. This one has not compared the topics yet.
+    /// As `Current`, according to the last coordinator. This coordinator has not compared the topics yet.
     Loaded(u64),
     #[default]
     Outdated,
@@ -64,9 +69,9 @@ pub(super) struct ConsumerProtocolGroup {
     pub(super) limits: GroupSettings,
     /// Increased by each assignment.
     pub(super) epoch: i32,
-    pub(super) unsaved: Unsaved,
+    pub(super) unsaved: UnsavedChanges,
     pub(super) members: BTreeMap<String, ConsumerMember>,
-    /// What the members have, or have not confirmed to have released.
+    /// The partitions that members may read, or whose release they have not confirmed yet.
     held: BTreeSet<LogId>,
     /// All topics to which members subscribe, as the last assignment found them.
     topics: BTreeMap<String, Option<Topic>>,
@@ -121,8 +126,8 @@ impl ConsumerProtocolGroup {
         &mut self,
         now: Duration,
         mut beat: Heartbeat,
-        find: Find<'_>,
-    ) -> Result<Heard, ErrorCode> {
+        find: TopicLookup<'_>,
+    ) -> Result<HeartbeatAnswer, ErrorCode> {
         if beat.is_leaving() {
             return self.leave(now, &beat);
         }
@@ -150,12 +155,23 @@ impl ConsumerProtocolGroup {
         }
 
         let waits = self.targets == Targets::Outdated || member.waits();
-        Ok(Heard {
+        let answer = HeartbeatAnswer {
             epoch: member.epoch,
             next_after: if waits { WAITING_EVERY } else { HEARTBEAT_EVERY },
             assignment: (wants_assignment || has_changed).then(|| member.assigned.clone()),
             member_id: id,
-        })
+        };
+        self.assert_consistent();
+        Ok(answer)
+    }
+
+    /// Checks that `held` has as many partitions as all members together.
+    fn assert_consistent(&self) {
+        debug_assert_eq!(
+            self.held.len(),
+            self.members.values().map(|member| member.assigned.len() + member.releasing.len()).sum::<usize>(),
+            "a partition has one member, until that member has confirmed its release"
+        );
     }
 
     /// A member need not confirm the release of partitions that no longer exist. Answers leave them out, so it may
@@ -169,7 +185,7 @@ impl ConsumerProtocolGroup {
     }
 
     /// Notices topics that were created, deleted or enlarged.
-    fn check_topics(&mut self, now: Duration, find: Find<'_>) {
+    fn check_topics(&mut self, now: Duration, find: TopicLookup<'_>) {
         if let Targets::Loaded(saved) = self.targets {
             let is_same = self.find_topics(find) == saved;
             self.targets = if is_same { Targets::Current(saved) } else { Targets::Outdated };
@@ -186,7 +202,7 @@ impl ConsumerProtocolGroup {
 
     /// Looks up all topics to which members subscribe. Returns their digest. Another release may compute another
     /// one, which costs one assignment.
-    fn find_topics(&mut self, find: Find<'_>) -> u64 {
+    fn find_topics(&mut self, find: TopicLookup<'_>) -> u64 {
         let patterns: BTreeSet<&Pattern> = self.members.values().map(|member| &member.pattern).collect();
         self.matching.retain(|pattern, _| patterns.contains(pattern));
         let names = self.members.values().flat_map(|member| &member.names);
@@ -203,9 +219,10 @@ impl ConsumerProtocolGroup {
     }
 
     /// Begins an epoch with new targets.
-    fn assign(&mut self, now: Duration, find: Find<'_>) {
+    fn assign(&mut self, now: Duration, find: TopicLookup<'_>) {
         self.targets = Targets::Current(self.find_topics(find));
         let targets = self.assignor().assign(&self.plan());
+        debug_assert_eq!(targets.len(), self.members.len(), "the assignor gives each member a target");
         for ((id, member), target) in self.members.iter_mut().zip(targets) {
             if member.target != target {
                 member.target = target;
@@ -372,7 +389,7 @@ impl ConsumerProtocolGroup {
     }
 
     /// The member leaves, or its process restarts.
-    fn leave(&mut self, now: Duration, beat: &Heartbeat) -> Result<Heard, ErrorCode> {
+    fn leave(&mut self, now: Duration, beat: &Heartbeat) -> Result<HeartbeatAnswer, ErrorCode> {
         let member = self.members.get_mut(&beat.sender.member_id);
         match member.filter(|member| beat.epoch == AWAY && member.instance_id.is_some()) {
             Some(member) => {
@@ -384,8 +401,10 @@ impl ConsumerProtocolGroup {
             None => self.remove(&beat.sender)?,
         }
 
+        self.assert_consistent();
+
         let member_id = beat.sender.member_id.clone();
-        Ok(Heard { member_id, epoch: beat.epoch, next_after: Duration::ZERO, assignment: None })
+        Ok(HeartbeatAnswer { member_id, epoch: beat.epoch, next_after: Duration::ZERO, assignment: None })
     }
 
     /// Removes a member. An administrator names a static member by its instance id alone.

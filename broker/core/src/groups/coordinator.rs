@@ -1,11 +1,16 @@
-//! Connects the groups with time, raft and the requests that wait.
+//! A consumer group is a pure state machine, so something must give it the time, replicate its changes, and
+//! deliver its answers. The coordinator does that for all raft groups that this node leads. It has one
+//! *shard* for each of these raft groups: the consumer groups that the raft group stores, in memory.
 //!
-//! One lock guards all shards. The coordinator checks a request and proposes its change while it holds the lock. So
-//! the raft log has the changes in the order of their checks. Each command names the term of its shard, and apply
-//! refuses it in another term. Nothing waits while the lock is held.
+//! One lock guards all shards. The coordinator checks a request and proposes its change while it holds the
+//! lock. So the raft log has the changes in the order of their checks. Each command names the raft term of
+//! its shard, and the replicas refuse the command in another term. So a deposed coordinator changes nothing.
+//! Nothing waits while the lock is held.
 //!
-//! Before a raft group stores a new consumer group, the coordinator claims the name in the catalogue. It gives up
-//! the claims of groups that are gone once an hour. [`Claim`](tidelog_state::groups::Claim) says why that is safe.
+//! Two raft groups must never store the same consumer group. So the coordinator first *claims* a new name:
+//! the catalogue (the cluster's replicated metadata) records which raft group may store it. Claims expire
+//! once an hour, and the coordinator then gives up the claims of consumer groups that are gone.
+//! [`Claim`](tidelog_state::groups::Claim) says why that is safe.
 
 pub(crate) mod budget;
 
@@ -13,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_consensus::core::{ProposeError, Role};
 use tidelog_engine::seeded;
 use tidelog_messages::kafka::ErrorCode;
@@ -33,12 +39,11 @@ use super::patterns::Patterns;
 use super::shard::{HOUR, Output, Shard};
 use crate::effects::{Deadline, Effects};
 use crate::limits::GroupSettings;
-use crate::mutex::Mutex;
 use budget::NODE_MEMBER_BYTES_MAX;
 
 /// The coordinator checks this often which raft groups the node leads.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// It compares the claims with the stored groups this often.
+/// It compares the claims with the stored consumer groups this often.
 const CLAIMS_EVERY: Duration = Duration::from_secs(10);
 /// Longest wait for the meta group. Clients ask again.
 const CATALOGUE_MAX: Duration = Duration::from_secs(3);
@@ -52,7 +57,7 @@ pub(crate) struct Coordinator {
     settings: GroupSettings,
     /// Longest wait for a quorum.
     timeout: Duration,
-    led: Mutex<BTreeMap<GroupId, Led>>,
+    led: Mutex<BTreeMap<GroupId, LedRaftGroup>>,
     /// A deadline is earlier than the running task knows.
     sooner: Arc<Notify>,
     stopping: watch::Receiver<bool>,
@@ -60,27 +65,27 @@ pub(crate) struct Coordinator {
 
 /// A raft group that this node leads. If it is dropped, its waiting members look for another coordinator.
 #[derive(Debug)]
-struct Led {
+struct LedRaftGroup {
     term: Term,
     shard: Shard,
     /// This node's catalogue is at least as new as that of the last coordinator.
     is_caught_up: bool,
-    /// When the claims are compared with the stored groups again.
+    /// When the claims are compared with the stored consumer groups again.
     claims_due: Duration,
     last_ticket: Ticket,
     waiting: BTreeMap<Ticket, oneshot::Sender<Result<Reply, ErrorCode>>>,
 }
 
-/// Whether a request may create its group.
+/// Whether a request may create its consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Missing {
+pub(super) enum MissingGroupPolicy {
     Create,
     Leave,
 }
 
 /// A consumer group, and its coordinator group, which this node led a moment ago.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Located<'a> {
+pub(super) struct LocatedGroup<'a> {
     pub(super) coordinator: &'a Arc<Coordinator>,
     pub(super) group: GroupId,
     pub(super) name: &'a str,
@@ -108,19 +113,19 @@ impl Coordinator {
         coordinator
     }
 
-    /// Finds a group that this node coordinates. If its raft group does not store it, this node's catalogue may be
-    /// too old to know where it is. So the meta group decides.
+    /// Finds a consumer group that this node coordinates. If its raft group does not store it, this node's
+    /// catalogue may be too old to know where it is. So the meta group decides.
     pub(super) async fn locate<'a>(
         self: &'a Arc<Self>,
         client: ConsumerGroups<'a>,
         name: &'a str,
-        missing: Missing,
-    ) -> Result<Located<'a>, ErrorCode> {
+        missing: MissingGroupPolicy,
+    ) -> Result<LocatedGroup<'a>, ErrorCode> {
         let (group, is_certain) = self.find(name)?;
         if is_certain {
-            return Ok(Located { coordinator: self, group, name, client });
+            return Ok(LocatedGroup { coordinator: self, group, name, client });
         }
-        if missing == Missing::Create {
+        if missing == MissingGroupPolicy::Create {
             let _share = client.admit_name(&self.node.catalogue(), name)?;
             self.claim(group, vec![name.to_owned()]).await?;
         }
@@ -129,8 +134,8 @@ impl Coordinator {
         }
 
         match self.find(name)? {
-            (_, false) if missing == Missing::Create => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
-            (group, _) => Ok(Located { coordinator: self, group, name, client }),
+            (_, false) if missing == MissingGroupPolicy::Create => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+            (group, _) => Ok(LocatedGroup { coordinator: self, group, name, client }),
         }
     }
 
@@ -190,20 +195,30 @@ impl Coordinator {
     fn change<T>(
         self: &Arc<Self>,
         group: GroupId,
-        change: impl FnOnce(&mut Led, Duration, &mut Output) -> Result<T, ErrorCode>,
+        change: impl FnOnce(&mut LedRaftGroup, Duration, &mut Output) -> Result<T, ErrorCode>,
     ) -> Result<T, ErrorCode> {
         let mut all = self.led.lock();
         let term = self.term(group)?;
         let mut out = Output::default();
         if all.get(&group).is_none_or(|led| led.term != term) {
-            let shard = self.read_applied(group, |state| {
-                let stored = state.groups().map(|(name, stored)| (name, &stored.membership));
-                let stored = stored.filter(|_| !seeded!(ForgetMembers));
-                Shard::load(self.settings, self.effects.now(), stored, &mut out)
-            })?;
+            let shard =
+                self.read_applied(group, |state| {
+                    let stored = state.groups().map(|(name, stored)| (name, &stored.membership));
+                    let stored = stored.filter(|_| !seeded!(ForgetMembers));
+                    let shard = Shard::load(self.settings, self.effects.now(), stored, &mut out);
+                    debug_assert!(
+                        state.groups().all(|(name, known)| known.membership.members.is_empty()
+                            || shard.group(name).is_some()),
+                        "a new coordinator continues each stored consumer group that has members"
+                    );
+                    shard
+                })?;
             let claims_due = Duration::ZERO;
             let waiting = BTreeMap::new();
-            all.insert(group, Led { term, shard, is_caught_up: false, claims_due, last_ticket: 0, waiting });
+            all.insert(
+                group,
+                LedRaftGroup { term, shard, is_caught_up: false, claims_due, last_ticket: 0, waiting },
+            );
         }
 
         let led = all.get_mut(&group).ok_or(ErrorCode::NOT_COORDINATOR)?;
@@ -226,14 +241,15 @@ impl Coordinator {
     fn carry_out<T>(
         self: &Arc<Self>,
         group: GroupId,
-        led: &mut Led,
+        led: &mut LedRaftGroup,
         mut out: Output,
-        change: impl FnOnce(&mut Led, Duration, &mut Output) -> T,
+        change: impl FnOnce(&mut LedRaftGroup, Duration, &mut Output) -> T,
     ) -> T {
         let term = led.term;
         let before = led.shard.deadline();
         let result = change(led, self.effects.now(), &mut out);
         for (ticket, reply) in out.answers {
+            debug_assert!(led.waiting.contains_key(&ticket), "each request of a member gets one answer");
             if let Some(waiting) = led.waiting.remove(&ticket) {
                 // The client may be gone.
                 drop(waiting.send(reply));
@@ -309,7 +325,7 @@ impl Coordinator {
         deadlines.fold(self.effects.after(CHECK_EVERY), Deadline::min)
     }
 
-    /// Proposes to count one more hour, which deletes groups that were not in use for too long.
+    /// Proposes to count one more hour, which deletes consumer groups that were not in use for too long.
     fn count_hour(
         &self,
         group: GroupId,
@@ -319,7 +335,7 @@ impl Coordinator {
         let (hour, is_empty) =
             self.read_applied(group, |state| (state.hour(), state.groups().next().is_none()))?;
         let claims_expired = self.node.catalogue().claims_of(group).map(|(_, number)| number).max();
-        // No member can connect to a node that is cut off, so every group would seem unused.
+        // No member can connect to a node that is cut off, so every consumer group would seem unused.
         if is_empty && claims_expired.is_none() || self.node.confirmation() == Confirmation::Missing {
             return Ok(());
         }
@@ -330,7 +346,7 @@ impl Coordinator {
             repeated.extend(copied.map(|(name, _)| name.to_owned()));
         })?;
 
-        // One more hour, because a group may have been active at any time of its last one.
+        // One more hour, because a consumer group may have been active at any time of its last one.
         let hours = self.settings.offsets_kept.as_secs().div_ceil(HOUR.as_secs()).saturating_add(1);
         let command = ConsumerCommand::Age {
             hour: hour.saturating_add(1),
@@ -348,8 +364,9 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Gives up the expired claims of groups that are gone. Also claims the stored groups that the catalogue does
-    /// not know, which happens after an unsafe recovery of the meta group. The next call repeats what fails.
+    /// Gives up the expired claims of consumer groups that are gone. Also claims the stored groups that the
+    /// catalogue does not know, which happens after an unsafe recovery of the meta group. The next call
+    /// repeats what fails.
     async fn update_claims(&self, group: GroupId) {
         let catalogue = self.node.catalogue();
         let found = self.read_applied(group, |state| {
@@ -381,7 +398,7 @@ impl Coordinator {
     }
 }
 
-impl Located<'_> {
+impl LocatedGroup<'_> {
     /// The topics as this node knows them.
     pub(super) fn catalogue(self) -> Arc<Catalogue> {
         self.coordinator.node.catalogue()
@@ -419,7 +436,7 @@ impl Located<'_> {
             .change(self.group, |led, now, _| led.shard.check(self.name, |group| check(group, now)))
     }
 
-    /// Reads the stored group, after every change that was acknowledged before the call.
+    /// Reads the stored consumer group, after every change that was acknowledged before the call.
     pub(super) async fn read<T>(
         self,
         read: impl FnOnce(Option<&ConsumerGroup>) -> T,
@@ -440,7 +457,7 @@ impl Located<'_> {
         self.coordinator.term(group)
     }
 
-    /// What `count` finds in the group, or the default if it has no members here.
+    /// What `count` finds in the consumer group, or the default if it has no members here.
     pub(super) fn held<T: Default>(self, count: impl FnOnce(&Group) -> T) -> T {
         self.coordinator
             .led
@@ -451,8 +468,9 @@ impl Located<'_> {
             .unwrap_or_default()
     }
 
-    /// Passes a request to the group, which must answer its ticket. Returns that answer once the changes before it
-    /// are durable. `bytes` is what the group has to keep of the request, beyond what that replaces.
+    /// Passes a request to the consumer group, which must answer its ticket. Returns that answer once the
+    /// changes before it are durable. `bytes` is what the group has to keep of the request, beyond what that
+    /// replaces.
     pub(super) async fn ask(
         self,
         bytes: usize,
@@ -495,41 +513,43 @@ impl Located<'_> {
         }
     }
 
-    /// Changes the stored offsets, unless `check` refuses that. The arguments of `command` are the applied state of
-    /// the group, whether no other change is under way, and the claim for its name. It returns `None` if there is
-    /// nothing to change.
+    /// Changes the stored offsets, unless `check` refuses that. The arguments of `command` are the applied
+    /// state of the consumer group, whether no other change is under way, and the claim for its name. It
+    /// returns `None` if there is nothing to change.
     pub(super) async fn commit(
         self,
         check: impl FnOnce(&mut Group, Duration) -> Result<(), ErrorCode>,
         command: impl FnOnce(Option<&ConsumerGroup>, bool, u64) -> Option<ConsumerCommand>,
     ) -> Result<(), ErrorCode> {
         let Self { coordinator, group, name, client } = self;
-        let (term, proposed, _shares) = coordinator.change(group, |Led { term, shard, .. }, now, _| {
-            shard.check(name, |group| check(group, now))?;
-            if shard.is_emptying(name) {
-                return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
-            }
+        let (term, proposed, _shares) =
+            coordinator.change(group, |LedRaftGroup { term, shard, .. }, now, _| {
+                shard.check(name, |group| check(group, now))?;
+                if shard.is_emptying(name) {
+                    return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+                }
 
-            let is_settled = shard.is_settled(name);
-            let claim = claim_of(&self.catalogue(), group, name);
-            let (is_stored, command, shares) = coordinator.read_applied(group, |state| {
-                let command = command(state.group(name), is_settled, claim);
-                let shares = command.as_ref().map(|command| client.admit_offsets(state, shard, command));
-                shares.transpose().map(|shares| (state.group(name).is_some(), command, shares))
-            })??;
-            if command.is_none() && is_stored {
-                shard.note_repeated(name);
-            }
+                let is_settled = shard.is_settled(name);
+                let claim = claim_of(&self.catalogue(), group, name);
+                let (is_stored, command, shares) = coordinator.read_applied(group, |state| {
+                    let command = command(state.group(name), is_settled, claim);
+                    let shares = command.as_ref().map(|command| client.admit_offsets(state, shard, command));
+                    shares.transpose().map(|shares| (state.group(name).is_some(), command, shares))
+                })??;
+                if command.is_none() && is_stored {
+                    shard.note_repeated(name);
+                }
 
-            let propose = |command| (shard.begin_commit(name), coordinator.propose(group, *term, command));
-            Ok((*term, command.map(propose), shares))
-        })?;
+                let propose =
+                    |command| (shard.begin_commit(name), coordinator.propose(group, *term, command));
+                Ok((*term, command.map(propose), shares))
+            })?;
 
         let Some((number, proposed)) = proposed else {
             // A deposed leader may have offsets that the new one has changed.
             return if self.confirm().await? == term { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) };
         };
-        let mut settle = Settle { located: self, term, number, is_decided: false };
+        let mut settle = CommitGuard { located: self, term, number, is_decided: false };
         if seeded!(AckCommitEarly) {
             return Ok(());
         }
@@ -541,16 +561,16 @@ impl Located<'_> {
 }
 
 /// Reports the end of a commit, also if the client is gone before.
-struct Settle<'a> {
-    located: Located<'a>,
+struct CommitGuard<'a> {
+    located: LocatedGroup<'a>,
     term: Term,
     number: u64,
     is_decided: bool,
 }
 
-impl Drop for Settle<'_> {
+impl Drop for CommitGuard<'_> {
     fn drop(&mut self) {
-        let Located { coordinator, group, name, .. } = self.located;
+        let LocatedGroup { coordinator, group, name, .. } = self.located;
         coordinator.resume(group, self.term, |shard, _, _| shard.settle(name, self.number, self.is_decided));
     }
 }

@@ -1,7 +1,9 @@
-//! The offsets that a mirror copies.
+//! A mirror copies topics, and the offsets of consumer groups, from another cluster. It must not overwrite an
+//! offset that a consumer has committed in this cluster.
 //!
-//! A copied offset has [`ConsumerOffset::COPIED`] in place of a leader epoch. The commit of a client replaces that mark,
-//! also if it repeats the offset. From then on, apply leaves out the mirror's offsets for that log.
+//! So a copied offset is marked: it has [`ConsumerOffset::COPIED`] in place of a leader epoch. The commit of
+//! a client removes the mark, even if it repeats the offset. From then on, the consumer group ignores the
+//! mirror's offsets for that log.
 //!
 //! Not here: when an offset may be copied (`tidelog-mirror`).
 
@@ -12,7 +14,7 @@ use tidelog_state::groups::{CommittedOffset, ConsumerCommand, ConsumerGroup, Con
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::LogId;
 
-use super::coordinator::Missing;
+use super::coordinator::MissingGroupPolicy;
 use super::{ConsumerGroups, offsets, positions};
 
 impl ConsumerGroups<'_> {
@@ -23,7 +25,7 @@ impl ConsumerGroups<'_> {
         commits: Vec<Commit>,
         mut remove: Vec<LogId>,
     ) -> Result<(), ErrorCode> {
-        let missing = if commits.is_empty() { Missing::Leave } else { Missing::Create };
+        let missing = if commits.is_empty() { MissingGroupPolicy::Leave } else { MissingGroupPolicy::Create };
         let located = self.locate(Operation::Read, name, missing).await?.with_current_topics().await?;
         let command = |stored: Option<&ConsumerGroup>, is_settled: bool, claim| {
             let catalogue = located.catalogue();
@@ -53,7 +55,7 @@ impl ConsumerGroups<'_> {
 
     /// Marks the offsets in `logs` as copied. They keep their values.
     pub(super) async fn yield_commits(self, name: &str, logs: Vec<LogId>) -> Result<(), ErrorCode> {
-        let located = self.locate(Operation::Read, name, Missing::Leave).await?;
+        let located = self.locate(Operation::Read, name, MissingGroupPolicy::Leave).await?;
         let mut is_done = false;
         let command = |stored: Option<&ConsumerGroup>, is_settled: bool, claim| {
             // A commit that is under way would be undone.
@@ -76,7 +78,8 @@ impl ConsumerGroups<'_> {
     }
 }
 
-/// Whether the group has a copied offset that waits for a promotion. It must not expire, however long the source is down.
+/// Whether the group has a copied offset for a log that is still mirrored. The consumer group must not expire
+/// then, however long the source is down.
 pub(super) fn is_mirrored(catalogue: &Catalogue, group: &ConsumerGroup) -> bool {
     group.offsets.iter().any(|(log, offset)| offset.is_copied() && catalogue.takes_copied_offsets(*log))
 }

@@ -1,12 +1,13 @@
-//! One consumer group of either type: a state machine without clock, sockets and tasks.
+//! Kafka has two protocols for consumer groups, and a group may change from one to the other. This module
+//! gives both types one interface. Each type is a state machine without clock, sockets or tasks.
 //!
 //! | type | clients choose it with | partitions are assigned by | file |
 //! |---|---|---|---|
 //! | classic | `group.protocol=classic` | one of the members | `classic` |
 //! | consumer protocol | `group.protocol=consumer` | the coordinator | `consumer` |
 //!
-//! A group has the type of its members, so a group without members takes members of both types. The
-//! committed offsets are the same for both.
+//! A group has the type of its members. So a group without members accepts a member of either type. Both
+//! types use the same committed offsets.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use tidelog_wire::ids::LogId;
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerProtocolGroup;
 use super::messages::{Answers, Sender};
-use super::stored::{CLASSIC_KIND, CONSUMER_KIND, Unsaved};
+use super::stored::{CLASSIC_KIND, CONSUMER_KIND, UnsavedChanges};
 use crate::limits::GroupSettings;
 
 /// Kafka's name of classic groups.
@@ -55,7 +56,7 @@ impl Group {
     }
 
     /// What has changed since the last [`Group::save`].
-    pub(super) const fn unsaved(&mut self) -> &mut Unsaved {
+    pub(super) const fn unsaved(&mut self) -> &mut UnsavedChanges {
         match self {
             Self::Classic(group) => &mut group.unsaved,
             Self::Consumer(group) => &mut group.unsaved,
@@ -97,6 +98,13 @@ impl Group {
         match self {
             Self::Consumer(group) => Some(group),
             Self::Classic(_) => None,
+        }
+    }
+
+    fn has_member(&self, id: &str) -> bool {
+        match self {
+            Self::Classic(group) => group.members.contains_key(id),
+            Self::Consumer(group) => group.members.contains_key(id),
         }
     }
 
@@ -149,10 +157,16 @@ impl Group {
         if epoch < 0 && self.members() == 0 {
             return Ok(());
         }
-        match self {
+
+        let checked = match self {
             Self::Classic(group) => group.check_commit(now, sender, epoch),
             Self::Consumer(group) => group.check(sender, epoch, logs),
-        }
+        };
+        debug_assert!(
+            checked.is_err() || self.has_member(&sender.member_id),
+            "only a member commits with an epoch"
+        );
+        checked
     }
 
     /// As [`Group::check_commit`], for offsets in a transaction. Producers treat the codes that only consumers know as

@@ -1,4 +1,7 @@
-//! The requests of consumer protocol groups: heartbeats of members, and their description.
+//! With the consumer protocol ([KIP-848]), a member joins, stays and leaves by heartbeats alone. This module
+//! checks each heartbeat, and passes it to its consumer group. It also describes such groups for tools.
+//!
+//! [KIP-848]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-848%3A+The+Next+Generation+of+the+Consumer+Rebalance+Protocol
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +18,11 @@ use tidelog_wire::ids::{Generation, LogId, Partition};
 use super::consumer::ConsumerProtocolGroup;
 use super::consumer::assignors::Assignor;
 use super::consumer::members::names_bytes;
-use super::coordinator::{Located, Missing};
+use super::coordinator::{LocatedGroup, MissingGroupPolicy};
 use super::group::Group;
 use super::member::MEMBER_BYTES;
 use super::members::millis;
-use super::messages::{ClientInfo, Heard, Heartbeat, Reply, Sender};
+use super::messages::{ClientInfo, Heartbeat, HeartbeatAnswer, Reply, Sender};
 use super::patterns::Pattern;
 use super::{ConsumerGroups, positions};
 
@@ -49,13 +52,14 @@ impl ConsumerGroups<'_> {
         mut request: ConsumerGroupHeartbeatRequest,
         client: ClientInfo<'_>,
     ) -> Result<ConsumerGroupHeartbeatResponse, ErrorCode> {
-        let missing = if request.member_epoch == 0 { Missing::Create } else { Missing::Leave };
+        let missing =
+            if request.member_epoch == 0 { MissingGroupPolicy::Create } else { MissingGroupPolicy::Leave };
         let located = self.locate(Operation::Read, name, missing).await?;
         let mut topics = request.subscribed_topic_names.iter().flatten();
         topics.try_for_each(|topic| self.check_topic(Operation::Describe, topic))?;
         located.catch_up().await?;
 
-        // Clients choose their ids. Those of the first version do not.
+        // Clients choose their ids. Clients of the first version of the request do not.
         if request.member_id.is_empty() && request.member_epoch == 0 {
             request.member_id = self.new_id(client.id)?;
         }
@@ -111,7 +115,7 @@ impl ConsumerGroups<'_> {
     }
 
     /// Lets the member's pattern select for this client. A client sends its pattern only once, but its roles may change.
-    fn name_reader(self, located: Located<'_>, heartbeat: &mut Heartbeat) -> Result<(), ErrorCode> {
+    fn name_reader(self, located: LocatedGroup<'_>, heartbeat: &mut Heartbeat) -> Result<(), ErrorCode> {
         let reader = self.context.client_in(&located.catalogue());
         if heartbeat.pattern.is_none() && reader.is_some() {
             heartbeat.pattern = located.check(|group, _| {
@@ -128,7 +132,7 @@ impl ConsumerGroups<'_> {
 
     /// Describes a consumer protocol group with its members. `None` if it has no such members.
     pub async fn describe_consumers(self, name: &str) -> Result<Option<DescribedConsumerGroup>, ErrorCode> {
-        let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
+        let located = self.locate(Operation::Describe, name, MissingGroupPolicy::Leave).await?;
         located.check(|group, _| match group {
             Group::Consumer(group) if !group.members.is_empty() => {
                 Ok(Some(describe(&located.catalogue(), group)))
@@ -138,8 +142,9 @@ impl ConsumerGroups<'_> {
     }
 }
 
-/// The patterns whose topics a heartbeat brings to its group: that of its member, and one that the group waits for.
-fn patterns_for(located: Located<'_>, heartbeat: &Heartbeat) -> Result<BTreeSet<Pattern>, ErrorCode> {
+/// The patterns whose topics a heartbeat brings to its group: the pattern of its member, and one pattern
+/// whose topics the consumer group does not know yet.
+fn patterns_for(located: LocatedGroup<'_>, heartbeat: &Heartbeat) -> Result<BTreeSet<Pattern>, ErrorCode> {
     let (known, unmatched) = located.check(|group, _| {
         let Group::Consumer(group) = group else { return Ok((None, None)) };
         let known = group.members.get(&heartbeat.sender.member_id).map(|member| member.pattern.clone());
@@ -191,7 +196,7 @@ fn heartbeat(catalogue: &Catalogue, request: ConsumerGroupHeartbeatRequest) -> R
     })
 }
 
-fn answer(catalogue: &Catalogue, heard: Heard) -> ConsumerGroupHeartbeatResponse {
+fn answer(catalogue: &Catalogue, heard: HeartbeatAnswer) -> ConsumerGroupHeartbeatResponse {
     let assignment = heard.assignment.map(|logs| {
         let topics = by_topic(&logs).into_iter().filter_map(|(generation, partitions)| {
             Some(TopicPartitions { topic_id: catalogue.channel_of(generation)?.uuid, partitions })

@@ -1,12 +1,13 @@
-//! One member of a consumer group.
+//! The coordinator must know what each member of a classic consumer group wants, and whether the member is
+//! still alive. This module has that state for one member, and its replicated form.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_state::groups::Opaque;
+use tidelog_state::groups::OpaqueBytes;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 
-use super::messages::{Join, Ticket};
+use super::messages::{JoinRequest, Ticket};
 use super::stored::{ANY, millis, text, text_of};
 
 /// Memory for a member without its texts and subscriptions.
@@ -33,7 +34,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(now: Duration, join: Join) -> Self {
+    pub(super) fn new(now: Duration, join: JoinRequest) -> Self {
         Self {
             session_end: now.saturating_add(join.session_timeout),
             instance_id: join.sender.instance_id,
@@ -52,22 +53,23 @@ impl Member {
             .put(&text(&self.client_host));
         out.put(&millis(self.session_timeout)).put(&millis(self.rebalance_timeout));
         out.each(self.protocols.iter(), ANY, |out, (name, subscription)| {
-            out.put(&text(name)).put(&Opaque(subscription.clone()));
+            out.put(&text(name)).put(&OpaqueBytes(subscription.clone()));
         });
-        out.put(&Opaque(self.assignment.clone()));
+        out.put(&OpaqueBytes(self.assignment.clone()));
     }
 
     /// The member that [`Member::encode`] has written. Its session begins `now`.
     pub(super) fn decode(now: Duration, from: &mut FieldReader<'_>) -> Result<Self, MalformedField> {
-        let protocol = |(name, subscription): (Opaque, Opaque)| Ok((text_of(name)?, subscription.0));
+        let protocol =
+            |(name, subscription): (OpaqueBytes, OpaqueBytes)| Ok((text_of(name)?, subscription.0));
         let mut member = Self {
-            instance_id: from.get::<Option<Opaque>>("instance_id")?.map(text_of).transpose()?,
+            instance_id: from.get::<Option<OpaqueBytes>>("instance_id")?.map(text_of).transpose()?,
             client_id: text_of(from.get("client_id")?)?,
             client_host: text_of(from.get("client_host")?)?,
             session_timeout: Duration::from_millis(from.get("session_timeout")?),
             rebalance_timeout: Duration::from_millis(from.get("rebalance_timeout")?),
             protocols: from.list("protocols", ANY)?.into_iter().map(protocol).collect::<Result<_, _>>()?,
-            assignment: from.get::<Opaque>("assignment")?.0,
+            assignment: from.get::<OpaqueBytes>("assignment")?.0,
             ..Self::default()
         };
         member.hear(now);
@@ -75,7 +77,7 @@ impl Member {
     }
 
     /// Takes over what may differ in a later join.
-    pub(super) fn update(&mut self, now: Duration, join: Join) {
+    pub(super) fn update(&mut self, now: Duration, join: JoinRequest) {
         self.client_id = join.client_id;
         self.client_host = join.client_host;
         self.session_timeout = join.session_timeout;

@@ -1,5 +1,6 @@
-//! The requests of members of classic groups: join, sync, heartbeat, leave. Administrators remove members
-//! of both types with the last one.
+//! Members of classic consumer groups send four requests: join, sync, heartbeat and leave. This module checks
+//! them, and passes them to the group. Administrators also use the leave request, to remove members from
+//! groups of both types.
 
 use std::time::Duration;
 
@@ -11,10 +12,10 @@ use tidelog_messages::kafka::{
 };
 
 use super::ConsumerGroups;
-use super::coordinator::Missing;
+use super::coordinator::MissingGroupPolicy;
 use super::group::Group;
 use super::member::MEMBER_BYTES;
-use super::messages::{ClientInfo, Join, Reply, Sender, Sync, not_joined, not_synced};
+use super::messages::{ClientInfo, JoinRequest, Reply, Sender, SyncRequest, not_joined, not_synced};
 
 /// A member id begins with at most so many bytes of the client's id.
 const CLIENT_ID_BYTES: usize = 128;
@@ -42,12 +43,12 @@ impl ConsumerGroups<'_> {
     ) -> JoinGroupResponse {
         let member_id = request.member_id.clone();
         let joined = async {
-            let located = self.locate(Operation::Read, &request.group_id, Missing::Create).await?;
+            let located = self.locate(Operation::Read, &request.group_id, MissingGroupPolicy::Create).await?;
             if request.protocols.len() > PROTOCOLS_MAX {
                 return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             }
 
-            let join = Join {
+            let join = JoinRequest {
                 sender: Sender { member_id: request.member_id, instance_id: request.group_instance_id },
                 client_id: client.id.to_owned(),
                 client_host: client.host.to_owned(),
@@ -92,9 +93,9 @@ impl ConsumerGroups<'_> {
     /// Returns the assignment of a member, once the leader of its group has sent it and a quorum has persisted it.
     pub async fn sync(self, request: SyncGroupRequest) -> SyncGroupResponse {
         let synced = async {
-            let located = self.locate(Operation::Read, &request.group_id, Missing::Leave).await?;
+            let located = self.locate(Operation::Read, &request.group_id, MissingGroupPolicy::Leave).await?;
             let assignments = request.assignments.into_iter();
-            let sync = Sync {
+            let sync = SyncRequest {
                 sender: Sender { member_id: request.member_id, instance_id: request.group_instance_id },
                 epoch: request.generation_id,
                 protocol_type: request.protocol_type,
@@ -128,7 +129,7 @@ impl ConsumerGroups<'_> {
     /// Keeps a member in its group. [`ErrorCode::REBALANCE_IN_PROGRESS`] tells it to join again.
     pub async fn heartbeat(self, request: HeartbeatRequest) -> Result<(), ErrorCode> {
         let sender = Sender { member_id: request.member_id, instance_id: request.group_instance_id };
-        let located = self.locate(Operation::Read, &request.group_id, Missing::Leave).await?;
+        let located = self.locate(Operation::Read, &request.group_id, MissingGroupPolicy::Leave).await?;
         located.check(|group, now| match group {
             Group::Classic(group) => group.heartbeat(now, &sender, request.generation_id),
             Group::Consumer(_) => Err(ErrorCode::UNKNOWN_MEMBER_ID),
@@ -145,7 +146,7 @@ impl ConsumerGroups<'_> {
             member_id: member.member_id.clone(),
             instance_id: member.group_instance_id.clone(),
         };
-        let located = self.locate(Operation::Read, name, Missing::Leave).await?;
+        let located = self.locate(Operation::Read, name, MissingGroupPolicy::Leave).await?;
         let senders: Vec<Sender> = members.iter().map(sender).collect();
         let asked = located.ask(0, |group, now, ticket, out| {
             let results = group.leave(now, &senders, out);

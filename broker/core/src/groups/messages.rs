@@ -1,5 +1,6 @@
-//! What members send to the coordinator of their group, independent of the versions of Kafka's protocol,
-//! and its answers.
+//! Kafka's group requests have many versions, and the state machines should know none of them. These types
+//! hold what a member sends to the coordinator of its consumer group, and the answers, independent of
+//! versions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use tidelog_wire::ids::LogId;
 use super::consumer::assignors::Assignor;
 use super::patterns::Pattern;
 
-/// Names a request whose answer comes later.
+/// Identifies a request whose answer comes later.
 pub(super) type Ticket = u64;
 
 /// Answers to earlier requests.
@@ -38,7 +39,7 @@ pub(super) struct Sender {
 
 /// A member joins the group, or joins again for a rebalance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Join {
+pub(super) struct JoinRequest {
     /// An empty member id stands for a new member.
     pub(super) sender: Sender,
     pub(super) client_id: String,
@@ -62,7 +63,7 @@ pub(super) struct Join {
 
 /// A member asks for its assignment. The leader sends the assignments of all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Sync {
+pub(super) struct SyncRequest {
     pub(super) sender: Sender,
     pub(super) epoch: i32,
     pub(super) protocol_type: Option<String>,
@@ -75,7 +76,7 @@ pub(super) struct Sync {
 pub(super) enum Reply {
     Joined(JoinGroupResponse),
     Synced(SyncGroupResponse),
-    Heard(Result<Heard, ErrorCode>),
+    Heard(Result<HeartbeatAnswer, ErrorCode>),
     /// One result for each member.
     Left(Vec<Result<(), ErrorCode>>),
 }
@@ -134,7 +135,7 @@ impl Heartbeat {
 
 /// The answer to a [`Heartbeat`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Heard {
+pub(super) struct HeartbeatAnswer {
     pub(super) member_id: String,
     pub(super) epoch: i32,
     /// When the member must send the next heartbeat.

@@ -1,4 +1,7 @@
-//! Committed offsets: commit, fetch, delete. Those of transactions are in `staged`.
+//! A consumer must continue where it, or the previous owner of its partition, has stopped. So consumer groups
+//! store offsets. This module commits and fetches them.
+//!
+//! Not here: offsets in transactions (`staged`), and deleting offsets (`super::administration`).
 
 mod staged;
 
@@ -22,7 +25,7 @@ use tidelog_state::groups::{
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{LeaderEpoch, LogId};
 
-use super::coordinator::{Located, Missing};
+use super::coordinator::{LocatedGroup, MissingGroupPolicy};
 use super::group::Group;
 use super::messages::Sender;
 use super::{ConsumerGroups, positions};
@@ -31,27 +34,27 @@ use crate::effects::Deadline;
 /// Offsets to commit.
 type Offsets = Vec<(LogId, ConsumerOffset)>;
 /// Offsets by topic and partition.
-type ByTopic = BTreeMap<String, BTreeMap<i32, ConsumerOffset>>;
+type OffsetsByTopic = BTreeMap<String, BTreeMap<i32, ConsumerOffset>>;
 /// Partitions by topic.
 type Partitions = BTreeMap<String, BTreeSet<i32>>;
 
 /// A request for stable offsets looks this often whether a transaction has ended.
 const STAGED_POLL: Duration = Duration::from_millis(10);
 
-/// The offsets of a group.
+/// The offsets of a consumer group.
 #[derive(Default)]
-struct Stored {
-    committed: ByTopic,
+struct StoredOffsets {
+    committed: OffsetsByTopic,
     /// Empty unless the client asks for stable offsets.
-    staged: ByTopic,
+    staged: OffsetsByTopic,
 }
 
 impl ConsumerGroups<'_> {
-    /// Stores the offsets of a group. They are durable on a majority when the answer comes.
+    /// Stores the offsets of a consumer group. They are durable on a majority when the answer comes.
     pub async fn commit_offsets(self, request: OffsetCommitRequest) -> OffsetCommitResponse {
         let sender = Sender { member_id: request.member_id, instance_id: request.group_instance_id };
         let epoch = request.generation_id_or_member_epoch;
-        let missing = if epoch < 0 { Missing::Create } else { Missing::Leave };
+        let missing = if epoch < 0 { MissingGroupPolicy::Create } else { MissingGroupPolicy::Leave };
         let located = self.locate(Operation::Read, &request.group_id, missing);
         let located = async { located.await?.with_current_topics().await }.await;
         let (set, mut topics) = self.check_offsets(located, request.topics);
@@ -69,10 +72,10 @@ impl ConsumerGroups<'_> {
     /// Returns the valid offsets of a request, and the result of the check for each partition.
     fn check_offsets(
         self,
-        located: Result<Located<'_>, ErrorCode>,
+        located: Result<LocatedGroup<'_>, ErrorCode>,
         asked: Vec<OffsetCommitRequestTopic>,
     ) -> (Offsets, Vec<OffsetCommitResponseTopic>) {
-        let known = located.map(Located::catalogue);
+        let known = located.map(LocatedGroup::catalogue);
         // If a partition appears twice, its last offset counts.
         let mut set = BTreeMap::new();
         let mut topics = Vec::with_capacity(asked.len());
@@ -94,8 +97,8 @@ impl ConsumerGroups<'_> {
         (set.into_iter().collect(), topics)
     }
 
-    /// Returns the committed offsets of a group. Includes every commit that was acknowledged before the call. An error
-    /// of the group is also that of each partition.
+    /// Returns the committed offsets of a consumer group. Includes every commit that was acknowledged before
+    /// the call. An error of the group is also that of each partition.
     pub async fn fetch_offsets(self, request: OffsetFetchRequestGroup) -> OffsetFetchResponseGroup {
         self.offsets(request, None).await
     }
@@ -110,7 +113,7 @@ impl ConsumerGroups<'_> {
         let member = member_id.map(|member_id| (Sender { member_id, instance_id: None }, member_epoch));
         let asked = topics.map(partitions_of);
         let stored = self.stored(&group_id, member, asked.as_ref(), stable_by).await;
-        let Stored { committed, staged } = match stored {
+        let StoredOffsets { committed, staged } = match stored {
             Ok(stored) => stored,
             Err(error_code) => {
                 let failed = |(topic, partitions)| answer(topic, partitions, |_| Err(error_code));
@@ -146,16 +149,17 @@ impl ConsumerGroups<'_> {
         OffsetFetchResponseGroup { group_id, topics, error_code: ErrorCode::NONE }
     }
 
-    /// The offsets of a group, once none of the `asked` ones is staged, or else at `stable_by`. If a `member` of a consumer
-    /// protocol group asks, it must know its epoch. Otherwise it could begin to read partitions that another member has.
+    /// The offsets of a consumer group, once none of the `asked` ones is staged, or else at `stable_by`. If a
+    /// `member` of a consumer protocol group asks, it must know its epoch. Otherwise it could begin to read
+    /// partitions that another member has.
     async fn stored(
         self,
         name: &str,
         member: Option<(Sender, i32)>,
         asked: Option<&Partitions>,
         stable_by: Option<Deadline>,
-    ) -> Result<Stored, ErrorCode> {
-        let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
+    ) -> Result<StoredOffsets, ErrorCode> {
+        let located = self.locate(Operation::Describe, name, MissingGroupPolicy::Leave).await?;
         let effects = self.context.effects();
         loop {
             if let Some((sender, epoch)) = member.as_ref().filter(|(_, epoch)| *epoch >= 0) {
@@ -172,7 +176,7 @@ impl ConsumerGroups<'_> {
                 return Ok(stored);
             };
 
-            // These looks need no quorum, because the answer comes from the next read.
+            // These polls need no quorum, because the answer comes from the next read.
             let is_unstable = |group: &ConsumerGroup| {
                 has_any(&positions::by_topic(&located.catalogue(), &staged_of(group)), asked)
             };
@@ -188,9 +192,13 @@ impl ConsumerGroups<'_> {
         }
     }
 
-    async fn read_stored(self, located: Located<'_>, with_staged: bool) -> Result<Stored, ErrorCode> {
+    async fn read_stored(
+        self,
+        located: LocatedGroup<'_>,
+        with_staged: bool,
+    ) -> Result<StoredOffsets, ErrorCode> {
         let Some(stored) = located.read(|stored| stored.map(ConsumerGroup::without_members)).await? else {
-            return Ok(Stored::default());
+            return Ok(StoredOffsets::default());
         };
         let stored = if seeded!(ShowStagedOffsets) && !stored.staged.is_empty() {
             ConsumerGroup { offsets: staged_of(&stored).offsets, ..stored }
@@ -213,19 +221,19 @@ impl ConsumerGroups<'_> {
 
         let committed = positions::by_topic(&catalogue, &stored);
         let staged = positions::by_topic(&catalogue, &staged);
-        Ok(Stored { committed, staged })
+        Ok(StoredOffsets { committed, staged })
     }
 
     /// Commits all of `set`: with one raft entry, unless it exceeds the limit of an entry.
     async fn commit(
         self,
-        located: Located<'_>,
+        located: LocatedGroup<'_>,
         sender: &Sender,
         epoch: i32,
         set: Offsets,
     ) -> Result<(), ErrorCode> {
-        // Kafka's tools reset a group with the same request with which a consumer without membership commits. Only
-        // an offset that moves back tells them apart.
+        // Kafka's tools reset a consumer group with the same request with which a consumer without membership
+        // commits. Only an offset that moves back tells them apart.
         let mut rewound = Vec::new();
         for part in set.chunks(LOGS_PER_ENTRY_MAX) {
             let logs: BTreeSet<LogId> = part.iter().map(|(log, _)| *log).collect();
@@ -254,14 +262,14 @@ impl ConsumerGroups<'_> {
     }
 }
 
-/// A group whose offsets are those that `group` has staged.
+/// A consumer group whose offsets are those that `group` has staged.
 fn staged_of(group: &ConsumerGroup) -> ConsumerGroup {
     let offsets = group.staged.iter().map(|((log, _), (_, offset))| (*log, offset.clone())).collect();
     ConsumerGroup { offsets, ..ConsumerGroup::default() }
 }
 
 /// Whether one of the `asked` partitions has an offset. `None` asks for all.
-fn has_any(offsets: &ByTopic, asked: Option<&Partitions>) -> bool {
+fn has_any(offsets: &OffsetsByTopic, asked: Option<&Partitions>) -> bool {
     let is_asked = |topic: &String, partition: &i32| {
         asked.is_none_or(|asked| asked.get(topic).is_some_and(|asked| asked.contains(partition)))
     };
@@ -294,9 +302,9 @@ fn check_offset(
     Ok((log, ConsumerOffset { offset, leader_epoch, metadata }))
 }
 
-/// The command that commits `set`, or `None` if it changes nothing. See [`Located::commit`].
+/// The command that commits `set`, or `None` if it changes nothing. See [`LocatedGroup::commit`].
 pub(super) fn command(
-    located: Located<'_>,
+    located: LocatedGroup<'_>,
     stored: Option<&ConsumerGroup>,
     is_settled: bool,
     claim: u64,

@@ -1,17 +1,19 @@
-//! Finds the topics that match the regular expression of a member, and that its client may read.
+//! A member of a consumer group may subscribe with a regular expression. The coordinator must find the topics
+//! that match it, and that the member's client may read.
 //!
-//! Patterns come from clients, so nothing here may take long or much memory:
-//! - The size of a pattern is limited, as text and compiled. The time to match a name grows linearly with
-//!   both.
-//! - One pattern at a time is compared with all topics, on a thread for blocking work. That ends even if the
-//!   client is gone.
+//! Patterns come from clients, so nothing here may take long or need much memory:
+//! - The size of a pattern is limited, as text and in compiled form. The time to match a name grows linearly
+//!   with the sizes of the pattern and the name.
+//! - Only one pattern at a time is compared with all topics, on a thread for blocking work. The comparison
+//!   finishes even if the client is gone.
 //! - A heartbeat waits for a few seconds at most.
-//! - Results are kept until topics or permissions change, up to a limit.
+//! - A cache of limited size keeps the results until topics or permissions change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use regex_lite::{Regex, RegexBuilder};
 use tidelog_messages::access::{Attributes, Operation, Principal, ResourceKind};
 use tidelog_messages::kafka::ErrorCode;
@@ -20,7 +22,6 @@ use tidelog_state::machine::Catalogue;
 
 use crate::context::rules::OwnRules;
 use crate::effects::Effects;
-use crate::mutex::Mutex;
 
 /// Longest pattern.
 const PATTERN_BYTES_MAX: usize = 1024;

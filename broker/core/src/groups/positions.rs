@@ -1,9 +1,10 @@
-//! Finds the committed offset of a partition, also after its topic was created again.
+//! A topic may be deleted and created again while a consumer group reads it. The group then has no offset in
+//! the new log, and `auto.offset.reset=latest` would skip records. This module finds the committed offset of
+//! a partition so that this cannot happen.
 //!
-//! A consumer group stores offsets by log, and a log belongs to one generation of a topic. Clients ask
-//! by name. If the offset is of an earlier generation, the group has read that log, so it continues
-//! with the first record of the new one. Without this rule, `auto.offset.reset=latest` would skip
-//! records.
+//! A consumer group stores offsets by log, and a log belongs to one *generation* of a topic: a topic that is
+//! created again gets a new generation. Clients ask by topic name. If the stored offset belongs to an earlier
+//! generation, the group continues with the first record of the new log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,9 +78,8 @@ pub(super) fn by_topic(
     topics
 }
 
-/// A group keeps the offsets of this many partitions of deleted topics. Their topics may be created
-/// again. Without this limit, a group that reads many short-lived topics would use up the space for
-/// offsets.
+/// A consumer group keeps the offsets of this many partitions of deleted topics. Their topics may be created
+/// again. Without this limit, a group that reads many short-lived topics would use up the space for offsets.
 const DELETED_MAX: usize = 1000;
 
 /// The stored offsets that are not needed any more once `replaced` have new ones.
@@ -130,8 +130,8 @@ mod tests {
         catalogue.apply(MetaCommand::ReportLogs { group: GroupId(1), opened: Vec::new(), closed });
     }
 
-    /// Story: a group read a new topic for each run of a job. Its offsets of the deleted topics filled
-    /// the space of all groups.
+    /// Story: a consumer group read a new topic for each run of a job. Its offsets of the deleted topics
+    /// filled the space of all groups.
     #[test]
     fn a_group_forgets_the_oldest_deleted_topics() {
         let mut catalogue = Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]);

@@ -1,6 +1,8 @@
-//! How far the consumer groups of this node have read, for their lag.
+//! To compute the lag of a consumer group, monitoring needs to know how far the group has read. This module
+//! lists the positions of the consumer groups that this node coordinates.
 //!
-//! It reads the applied state without asking a quorum, so that it wakes no hibernated raft group.
+//! It reads the applied state without asking a quorum, so it wakes no idle raft group that has stopped its
+//! timers. The positions may therefore be slightly old.
 //!
 //! Not here: the ends of the logs (`crate::monitoring::usage`).
 
@@ -15,7 +17,8 @@ use super::administration::members;
 use super::tools::assigned;
 use super::{ConsumerGroups, positions};
 
-/// Most partitions without a commit that one list has for groups without members. One commit may add all of its channel.
+/// Most partitions without a commit that one list has for consumer groups without members. One commit may add
+/// all of its channel.
 const UNCOMMITTED_MAX: usize = 500_000;
 
 impl ConsumerGroups<'_> {

@@ -1,5 +1,6 @@
-//! The entry for requests about consumer groups. Each checks the permissions of its client for the group and for the
-//! topics that it names. They are those of Kafka.
+//! Each request about a consumer group must first find the coordinator, and pass a permission check. This
+//! module has these common steps. A client needs the same permissions as in Kafka, for the consumer group and
+//! for the topics that it names.
 
 use std::sync::Arc;
 
@@ -10,12 +11,12 @@ use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::NodeId;
 
 use super::ConsumerGroups;
-use super::coordinator::{Coordinator, Located, Missing};
+use super::coordinator::{Coordinator, LocatedGroup, MissingGroupPolicy};
 use crate::error::BrokerError;
 use crate::place;
 
 impl<'a> ConsumerGroups<'a> {
-    /// The node that coordinates the group `name`, as far as this node knows.
+    /// The node that coordinates the consumer group `name`, as far as this node knows.
     pub fn coordinator_of(self, name: &str) -> Result<NodeId, ErrorCode> {
         self.check_group(Operation::Describe, name)?;
         let handle = self.context.open().map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
@@ -28,18 +29,18 @@ impl<'a> ConsumerGroups<'a> {
         self.shared.coordinator.get().ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
     }
 
-    /// Finds a group that this node coordinates. Fails if the client may not do this with the group.
+    /// Finds a consumer group that this node coordinates. Fails if the client may not do this with the group.
     pub(super) async fn locate<'b>(
         self,
         operation: Operation,
         name: &'b str,
-        missing: Missing,
-    ) -> Result<Located<'b>, ErrorCode>
+        missing: MissingGroupPolicy,
+    ) -> Result<LocatedGroup<'b>, ErrorCode>
     where
         'a: 'b,
     {
         self.check_group(operation, name)?;
-        if missing == Missing::Create
+        if missing == MissingGroupPolicy::Create
             && self.coordinator()?.node.catalogue().share_groups().has_subscribed(name)
         {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
@@ -49,7 +50,7 @@ impl<'a> ConsumerGroups<'a> {
         located.inspect_err(|code| self.log_group_limit("request", name, *code))
     }
 
-    /// Checks the name of a group, and whether the client may do this with the group.
+    /// Checks the name of a consumer group, and whether the client may do this with the group.
     pub(super) fn check_group(self, operation: Operation, name: &str) -> Result<(), ErrorCode> {
         let checked = self.context.check(operation, ResourceKind::ConsumerGroup, name);
         checked.map_err(|error| of_check(&error, ErrorCode::GROUP_AUTHORIZATION_FAILED))?;
@@ -62,7 +63,8 @@ impl<'a> ConsumerGroups<'a> {
         checked.map_err(|error| of_check(&error, ErrorCode::TOPIC_AUTHORIZATION_FAILED))
     }
 
-    /// Whether a list shows this group to the client. As in Kafka, the permission to see the cluster is enough.
+    /// Whether a list shows this consumer group to the client. As in Kafka, the permission to see the cluster
+    /// is enough.
     pub(crate) fn may_see(self, name: &str) -> bool {
         self.context.may(Operation::Describe, ResourceKind::Cluster, "")
             || self.context.may(Operation::Describe, ResourceKind::ConsumerGroup, name)

@@ -1,13 +1,13 @@
-//! The consumer groups of one raft group, during one term in which this node leads it. Kafka's coordinator has
-//! shards, too. Like a single group, a shard has no clock, sockets and tasks.
+//! After a failover, the new coordinator must know everything that the old coordinator has told the members.
+//! A *shard* ensures that. It holds the consumer groups of one raft group, during one term in which this node
+//! leads that raft group. Kafka's coordinator has shards too. A shard has no clock, sockets or tasks.
 //!
-//! 1. A shard begins with the groups that the raft group has stored. It ends with its term.
-//! 2. After each change of a group, the shard asks for a write that saves it. A group has one write at a time, and
-//!    the next one has all changes since.
-//! 3. An answer leaves when the changes before it are durable. So no member knows anything that the next
-//!    coordinator does not.
-//! 4. If a write fails, its answers become errors, which members treat like lost answers. The write may still be
-//!    applied, so the next one replaces the whole group.
+//! 1. A shard begins with the consumer groups that the raft group has stored. It ends with its term.
+//! 2. After each change of a consumer group, the shard asks for a write that saves the change. A group has
+//!    one write at a time, and the next write has all changes since.
+//! 3. An answer leaves only when the changes before it are durable.
+//! 4. If a write fails, the answers that waited for it become errors, which members treat like lost answers.
+//!    The failed write may still be applied, so the next write replaces the whole group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,12 +19,12 @@ use tidelog_wire::lengths::wide;
 
 use super::group::Group;
 use super::messages::{Answers, Reply, Ticket};
-use super::stored::Unsaved;
+use super::stored::UnsavedChanges;
 use crate::limits::GroupSettings;
 
-/// Most groups with members, or with members on their way.
+/// Most consumer groups with members, or with members on their way.
 const GROUPS_MAX: usize = 4096;
-/// Leaders count hours to find out which groups are not in use.
+/// Leaders count hours to find out which consumer groups are not in use.
 pub(super) const HOUR: Duration = Duration::from_secs(3_600);
 /// Time from a failed write to the next one. It grows with each further failure, up to ten times.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -38,9 +38,9 @@ pub(super) struct Output {
     pub(super) writes: Vec<(String, MembershipChange)>,
 }
 
-/// The last write of a group.
+/// The last write of a consumer group.
 #[derive(Debug)]
-enum Write {
+enum WriteState {
     Done,
     /// These answers wait for it.
     Running(Answers),
@@ -51,9 +51,9 @@ enum Write {
 }
 
 #[derive(Debug)]
-struct Hosted {
+struct HostedGroup {
     group: Group,
-    write: Write,
+    write: WriteState,
     /// Writes that have failed since the last good one.
     failures: u32,
     /// Answers that wait for the next write.
@@ -67,7 +67,7 @@ struct Hosted {
 #[derive(Debug, Default)]
 struct Commits {
     newest: u64,
-    /// The number of those without a result, for each group that has any.
+    /// The number of commits without a result, for each consumer group that has any.
     running: BTreeMap<String, usize>,
     /// The result of an earlier commit is unknown, so it may still be applied. The result of this
     /// commit or a later one decides it, because raft applies entries in the order of their proposals.
@@ -77,7 +77,7 @@ struct Commits {
 #[derive(Debug, Default)]
 pub(super) struct Shard {
     limits: GroupSettings,
-    hosted: BTreeMap<String, Hosted>,
+    hosted: BTreeMap<String, HostedGroup>,
     timers: BTreeSet<(Duration, String)>,
     bytes: usize,
     commits: Commits,
@@ -88,9 +88,9 @@ pub(super) struct Shard {
     repeated: BTreeSet<String>,
 }
 
-impl Hosted {
+impl HostedGroup {
     const fn new(group: Group) -> Self {
-        Self { group, write: Write::Done, failures: 0, waiting: Answers::new(), wakes: None, bytes: 0 }
+        Self { group, write: WriteState::Done, failures: 0, waiting: Answers::new(), wakes: None, bytes: 0 }
     }
 
     /// Releases the answers that may leave. Returns the next write if it is due.
@@ -99,18 +99,18 @@ impl Hosted {
             out.answers.extend(self.waiting.drain(..).map(|(ticket, reply)| (ticket, Ok(reply))));
         }
 
-        let has_changed = *self.group.unsaved() != Unsaved::Nothing;
+        let has_changed = *self.group.unsaved() != UnsavedChanges::Nothing;
         match &mut self.write {
-            Write::Running(_) if has_changed => {}
-            Write::Running(answers) => answers.append(&mut self.waiting),
-            Write::Failed { error, retry_at } if now < *retry_at => {
+            WriteState::Running(_) if has_changed => {}
+            WriteState::Running(answers) => answers.append(&mut self.waiting),
+            WriteState::Failed { error, retry_at } if now < *retry_at => {
                 out.answers.extend(self.waiting.drain(..).map(|(ticket, _)| (ticket, Err(*error))));
             }
-            Write::Done if !has_changed => {
+            WriteState::Done if !has_changed => {
                 out.answers.extend(self.waiting.drain(..).map(|(ticket, reply)| (ticket, Ok(reply))));
             }
-            Write::Done | Write::Failed { .. } => {
-                self.write = Write::Running(std::mem::take(&mut self.waiting));
+            WriteState::Done | WriteState::Failed { .. } => {
+                self.write = WriteState::Running(std::mem::take(&mut self.waiting));
                 return Some(self.group.save());
             }
         }
@@ -119,15 +119,15 @@ impl Hosted {
 
     fn deadline(&self) -> Option<Duration> {
         let retry = match self.write {
-            Write::Failed { retry_at, .. } => Some(retry_at),
-            Write::Done | Write::Running(_) => None,
+            WriteState::Failed { retry_at, .. } => Some(retry_at),
+            WriteState::Done | WriteState::Running(_) => None,
         };
         self.group.deadline().into_iter().chain(retry).min()
     }
 }
 
 impl Shard {
-    /// Continues the `stored` groups that have members.
+    /// Continues the `stored` consumer groups that have members.
     pub(super) fn load<'a>(
         limits: GroupSettings,
         now: Duration,
@@ -139,10 +139,10 @@ impl Shard {
             let group = Group::load(limits, now, stored).unwrap_or_else(|error| {
                 tracing::error!(group = name, %error, "cannot read the members of a consumer group; they join again");
                 let mut group = Group::new(limits, stored.epoch);
-                *group.unsaved() = Unsaved::Everything;
+                *group.unsaved() = UnsavedChanges::Everything;
                 group
             });
-            shard.hosted.insert(name.to_owned(), Hosted::new(group));
+            shard.hosted.insert(name.to_owned(), HostedGroup::new(group));
             shard.update(now, name, out);
         }
         shard
@@ -153,19 +153,19 @@ impl Shard {
         self.bytes
     }
 
-    /// The bytes of each group.
+    /// The bytes of each consumer group.
     pub(super) fn sizes(&self) -> impl ExactSizeIterator<Item = (&str, u64)> {
         self.hosted.iter().map(|(name, hosted)| (name.as_str(), wide(hosted.bytes)))
     }
 
-    /// Whether the members of a group may send so many more bytes of subscriptions or assignments.
+    /// Whether the members of a consumer group may send so many more bytes of subscriptions or assignments.
     pub(super) fn has_space(&self, name: &str, bytes: usize) -> bool {
         let held = self.hosted.get(name).map_or(0, |hosted| hosted.bytes);
         held.saturating_add(bytes) <= MEMBERSHIP_BYTES_MAX
             && self.bytes.saturating_add(bytes) <= ALL_MEMBERSHIP_BYTES_MAX
     }
 
-    /// A group that has members, or that had some a moment ago.
+    /// A consumer group that has members, or that had some a moment ago.
     pub(super) fn group(&self, name: &str) -> Option<&Group> {
         self.hosted.get(name).map(|hosted| &hosted.group)
     }
@@ -176,14 +176,14 @@ impl Shard {
 
     /// Whether the next coordinator would find members that this one has removed.
     pub(super) fn is_emptying(&self, name: &str) -> bool {
-        let is_saved = |hosted: &Hosted| matches!(hosted.write, Write::Done);
+        let is_saved = |hosted: &HostedGroup| matches!(hosted.write, WriteState::Done);
         self.hosted.get(name).is_some_and(|hosted| hosted.group.members() == 0 && !is_saved(hosted))
     }
 
-    /// Changes a group. If it has no members, it continues after the stored `epoch`.
+    /// Changes a consumer group. If it has no members, it continues after the stored `epoch`.
     ///
     /// # Errors
-    /// There are too many groups. `change` was not called.
+    /// There are too many consumer groups. `change` was not called.
     pub(super) fn change(
         &mut self,
         now: Duration,
@@ -196,15 +196,15 @@ impl Shard {
             return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
         }
 
-        let new = || Hosted::new(Group::new(self.limits, epoch));
+        let new = || HostedGroup::new(Group::new(self.limits, epoch));
         let hosted = self.hosted.entry(name.to_owned()).or_insert_with(new);
         change(&mut hosted.group, &mut hosted.waiting);
         self.update(now, name, out);
         Ok(())
     }
 
-    /// Checks a request against the members of a group. `check` may extend their sessions, and must change nothing
-    /// else. So the timers stay, and nothing is saved.
+    /// Checks a request against the members of a consumer group. `check` may extend their sessions, and must
+    /// change nothing else. So the timers stay, and nothing is saved.
     pub(super) fn check<T>(&mut self, name: &str, check: impl FnOnce(&mut Group) -> T) -> T {
         match self.hosted.get_mut(name) {
             Some(hosted) => check(&mut hosted.group),
@@ -212,7 +212,7 @@ impl Shard {
         }
     }
 
-    /// The write of a group has ended.
+    /// The write of a consumer group has ended.
     pub(super) fn saved(
         &mut self,
         now: Duration,
@@ -221,29 +221,35 @@ impl Shard {
         out: &mut Output,
     ) {
         let Some(hosted) = self.hosted.get_mut(name) else { return };
-        let write = std::mem::replace(&mut hosted.write, Write::Done);
-        debug_assert!(matches!(write, Write::Running(_)), "each write has one result");
-        if let Write::Running(answers) = write {
+        let write = std::mem::replace(&mut hosted.write, WriteState::Done);
+        debug_assert!(matches!(write, WriteState::Running(_)), "each write has one result");
+        if let WriteState::Running(answers) = write {
             out.answers.extend(answers.into_iter().map(|(ticket, reply)| (ticket, result.map(|()| reply))));
         }
 
         hosted.failures = if result.is_ok() { 0 } else { (hosted.failures + 1).min(10) };
         if let Err(error) = result {
             hosted.write =
-                Write::Failed { error, retry_at: now.saturating_add(RETRY_AFTER * hosted.failures) };
-            *hosted.group.unsaved() = Unsaved::Everything;
+                WriteState::Failed { error, retry_at: now.saturating_add(RETRY_AFTER * hosted.failures) };
+            *hosted.group.unsaved() = UnsavedChanges::Everything;
         }
         self.update(now, name, out);
     }
 
-    /// Saves a group after a change and sets its timer, or forgets the group.
+    /// Saves a consumer group after a change and sets its timer, or forgets the group.
     fn update(&mut self, now: Duration, name: &str, out: &mut Output) {
         let Some(hosted) = self.hosted.get_mut(name) else { return };
+        let earlier_answers = out.answers.len();
         if let Some(write) = hosted.step(now, out) {
             out.writes.push((name.to_owned(), write));
         }
+        debug_assert!(
+            matches!(hosted.write, WriteState::Done)
+                || out.answers.iter().skip(earlier_answers).all(|(_, reply)| reply.is_err()),
+            "a member gets its answer only after the changes before it are durable"
+        );
 
-        let is_done = hosted.group.is_idle() && matches!(hosted.write, Write::Done);
+        let is_done = hosted.group.is_idle() && matches!(hosted.write, WriteState::Done);
         let bytes = if is_done { 0 } else { hosted.group.bytes() };
         self.bytes = self.bytes - std::mem::replace(&mut hosted.bytes, bytes) + bytes;
 
@@ -258,9 +264,12 @@ impl Shard {
             debug_assert!(wakes.is_none() && hosted.waiting.is_empty(), "nothing waits for an idle group");
             self.hosted.remove(name);
         }
+
+        debug_assert!(self.timers.len() <= self.hosted.len(), "a consumer group has at most one timer");
+        debug_assert!(self.bytes == 0 || !self.hosted.is_empty(), "a shard without groups counts no bytes");
     }
 
-    /// Whether the applied offsets of a group are final, because no change of them is under way.
+    /// Whether the applied offsets of a consumer group are final, because no change of them is under way.
     pub(super) fn is_settled(&self, name: &str) -> bool {
         self.commits.decided_by.is_none() && !self.commits.running.contains_key(name)
     }
@@ -275,6 +284,9 @@ impl Shard {
     /// A change of offsets has ended. `is_decided` tells whether its result is known.
     pub(super) fn settle(&mut self, name: &str, commit: u64, is_decided: bool) {
         let commits = &mut self.commits;
+        debug_assert!((1..=commits.newest).contains(&commit), "only a commit of this shard ends here");
+        debug_assert!(commits.running.contains_key(name), "each commit ends once");
+
         if !is_decided {
             commits.decided_by = Some(commits.newest + 1);
         } else if commits.decided_by.is_some_and(|first| commit >= first) {
@@ -286,14 +298,15 @@ impl Shard {
         }
     }
 
-    /// Notes that a group without members is in use.
+    /// Notes that a consumer group without members is in use.
     pub(super) fn note_repeated(&mut self, name: &str) {
         if !self.repeated.contains(name) {
             self.repeated.insert(name.to_owned());
         }
     }
 
-    /// Begins the next hour if this one is over. Then returns the groups that have repeated a commit in it.
+    /// Begins the next hour if this one is over. Then returns the consumer groups that have repeated a commit
+    /// in it.
     pub(super) fn end_hour(&mut self, now: Duration) -> Option<BTreeSet<String>> {
         (now.saturating_sub(self.hour) >= HOUR).then(|| {
             self.hour = now;
@@ -306,6 +319,7 @@ impl Shard {
         while let Some((wakes, name)) = self.timers.first().filter(|(wakes, _)| *wakes <= now).cloned() {
             self.timers.remove(&(wakes, name.clone()));
             let Some(hosted) = self.hosted.get_mut(&name) else { continue };
+            debug_assert_eq!(hosted.wakes, Some(wakes), "a consumer group knows its timer");
             hosted.wakes = None;
             hosted.group.advance(now, &mut hosted.waiting);
             self.update(now, &name, out);

@@ -1,9 +1,11 @@
-//! The states of a consumer group.
+//! A classic consumer group goes through fixed states in each rebalance, and Kafka's tools show these states.
+//! This module defines which event leads to which state.
 //!
 //! ```text
 //! Empty --Rebalance--> PreparingRebalance --Joined--> CompletingRebalance --Assigned--> Stable
 //!                              ^------------Rebalance----------'----------Rebalance-------'
 //! ```
+//!
 //! From every state, the group becomes empty when its last member is gone.
 
 use tidelog_wire::encode_enum;

@@ -1,16 +1,21 @@
-//! What a group replicates: its own state, and one record for each member.
+//! A consumer group must survive a failover, but writing the whole group for each change would be too
+//! expensive. So the replicated form of a consumer group has one record for the group itself, and one record
+//! for each member.
 //!
-//! A change names only the members that have changed. So a rebalance of a thousand members writes each of them a
-//! few times, and not the whole group a thousand times. Consensus stores these bytes and does not read them.
+//! A write usually names only the members that have changed. So a rebalance of a thousand members writes each
+//! member a few times, and not the whole group a thousand times. A write has all members in three cases: a
+//! classic group has ended a phase of a rebalance, the stored state is uncertain (such as after a failed
+//! write), or more members have changed than remain. The raft group stores these bytes and does not decode
+//! them.
 //!
-//! Each type of group has its own fields, which `docs/formats/consumer-groups.md` lists. Sessions are not
-//! replicated: the next coordinator starts each of them anew.
+//! Each type of group has its own fields, which `docs/formats/consumer-groups.md` lists. The session timers
+//! of the members are not replicated: the next coordinator starts each session anew.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_state::groups::{MembershipChange, Opaque};
+use tidelog_state::groups::{MembershipChange, OpaqueBytes};
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 
 /// First byte of the state of a classic group.
@@ -22,7 +27,7 @@ pub(super) const ANY: usize = usize::MAX;
 
 /// What has changed in a group since its last write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) enum Unsaved {
+pub(super) enum UnsavedChanges {
     #[default]
     Nothing,
     /// The state of the group, and these members.
@@ -30,7 +35,7 @@ pub(super) enum Unsaved {
     Everything,
 }
 
-impl Unsaved {
+impl UnsavedChanges {
     /// Notes that the state of the group has changed.
     pub(super) fn note_state(&mut self) {
         if *self == Self::Nothing {
@@ -61,20 +66,20 @@ impl Unsaved {
         let record = |member: &M| {
             let mut out = FieldWriter::new();
             encode(member, &mut out);
-            Opaque(out.into_bytes().into())
+            OpaqueBytes(out.into_bytes().into())
         };
         let members = ids.into_iter().map(|id| (members.get(&id).map(record), id));
         let members = members.map(|(record, id)| (id, record)).collect();
-        MembershipChange { epoch, state: Opaque(state.into_bytes().into()), is_complete, members }
+        MembershipChange { epoch, state: OpaqueBytes(state.into_bytes().into()), is_complete, members }
     }
 }
 
 /// Decodes the records of all members.
 pub(super) fn read_members<M>(
-    records: &BTreeMap<String, Opaque>,
+    records: &BTreeMap<String, OpaqueBytes>,
     decode: impl Fn(&mut FieldReader<'_>) -> Result<M, MalformedField>,
 ) -> Result<BTreeMap<String, M>, MalformedField> {
-    let member = |(id, record): (&String, &Opaque)| {
+    let member = |(id, record): (&String, &OpaqueBytes)| {
         let mut from = FieldReader::new(&record.0);
         let member = decode(&mut from)?;
         from.end().map(|()| (id.clone(), member))
@@ -83,11 +88,11 @@ pub(super) fn read_members<M>(
 }
 
 /// A text of a client. It may be longer than the texts of other formats.
-pub(super) fn text(text: &str) -> Opaque {
-    Opaque(Bytes::copy_from_slice(text.as_bytes()))
+pub(super) fn text(text: &str) -> OpaqueBytes {
+    OpaqueBytes(Bytes::copy_from_slice(text.as_bytes()))
 }
 
-pub(super) fn text_of(Opaque(bytes): Opaque) -> Result<String, MalformedField> {
+pub(super) fn text_of(OpaqueBytes(bytes): OpaqueBytes) -> Result<String, MalformedField> {
     String::from_utf8(bytes.into()).map_err(|_| MalformedField { field: "text", problem: "not UTF-8" })
 }
 

@@ -1,10 +1,11 @@
-//! What consumers put into the requests of their group: the topics that they want, and the partitions
-//! that the leader of the group gives to each.
+//! Classic consumers put two things into their group requests as opaque bytes: the topics that a member
+//! wants, and the partitions that the leading member gives to a member. The coordinator passes both on
+//! unchanged, but sometimes it must understand them.
 //!
-//! The coordinator passes both on as they are. It reads them only to answer questions: whether a
-//! restarted static member wants other topics, whether the group still reads a topic whose offsets are
-//! to be deleted, and which member reads which partition. It writes them to describe consumer protocol groups to
-//! tools that know only classic ones.
+//! It reads them to learn whether a restarted static member (one with a `group.instance.id`) wants other
+//! topics, whether the consumer group still reads a topic whose offsets are to be deleted, and which member
+//! reads which partition. It writes them to describe consumer protocol groups to tools that know only classic
+//! groups.
 //!
 //! | field     | size | meaning                                                                        |
 //! |-----------|-----:|--------------------------------------------------------------------------------|

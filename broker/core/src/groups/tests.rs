@@ -12,8 +12,8 @@ use bytes::Bytes;
 use tidelog_state::groups::Membership;
 
 use super::group::Group;
-use super::messages::{Join, Sender};
-use super::stored::Unsaved;
+use super::messages::{JoinRequest, Sender};
+use super::stored::UnsavedChanges;
 use crate::GroupSettings;
 
 const LIMITS: GroupSettings = GroupSettings {
@@ -30,8 +30,8 @@ fn sender(member_id: &str, instance_id: Option<&str>) -> Sender {
 }
 
 /// A join with a session timeout of 10 s and a rebalance timeout of 30 s.
-fn join(sender: Sender, new_id: &str) -> Join {
-    Join {
+fn join(sender: Sender, new_id: &str) -> JoinRequest {
+    JoinRequest {
         sender,
         client_id: "test".to_owned(),
         client_host: "/127.0.0.1".to_owned(),
@@ -47,7 +47,7 @@ fn join(sender: Sender, new_id: &str) -> Join {
 
 /// Saves the changes of a group, as a shard does before it answers.
 fn save(group: &mut Group, stored: &mut Membership) {
-    if *group.unsaved() != Unsaved::Nothing {
+    if *group.unsaved() != UnsavedChanges::Nothing {
         stored.apply(group.save());
     }
 }

@@ -1,7 +1,8 @@
-//! Requests of `tidelog group`: list, describe, reset and delete consumer groups.
+//! `tidelog group` lists, describes, resets and deletes consumer groups over the native protocol. This module
+//! answers its requests.
 //!
-//! They come from the native protocol. Its errors name the next step, so each
-//! [`ErrorCode`] becomes a [`BrokerError`] here.
+//! Errors of the native protocol name the next step, which Kafka's codes do not. So each [`ErrorCode`]
+//! becomes a [`BrokerError`] here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset};
 
 use super::administration::members;
-use super::coordinator::Missing;
+use super::coordinator::MissingGroupPolicy;
 use super::group::Group;
 use super::state::GroupState;
 use super::{ConsumerGroups, offsets, positions, subscriptions};
@@ -114,7 +115,8 @@ impl ConsumerGroups<'_> {
         Ok(Answer::ConsumerGroups(gone.into_iter().map(dead).collect()))
     }
 
-    /// Records each of the `deleted` groups, and those that were `missing` before. Returns whether that has succeeded.
+    /// Records each of the `deleted` consumer groups, and those that were `missing` before. Returns whether
+    /// that has succeeded.
     async fn record_deletions(self, deleted: &[&str], missing: &[&str]) -> bool {
         let deletions = lists_of_all(deleted).into_iter().map(|names| {
             self.context
@@ -144,7 +146,7 @@ impl ConsumerGroups<'_> {
     /// Checks permissions and limits. Returns the raft group that the request is for, and the name of its consumer group.
     fn check_request(self, request: &ConsumerRequest) -> Result<(GroupId, String), BrokerError> {
         let (operation, name, logs) = match request {
-            // The list leaves out the groups that the client may not see.
+            // The list leaves out the consumer groups that the client may not see.
             ConsumerRequest::List { stored_by } => {
                 return self.context.check_lists().map(|()| (*stored_by, String::new()));
             }
@@ -201,7 +203,7 @@ impl ConsumerGroups<'_> {
     }
 
     async fn info(self, name: &str) -> Result<Option<ConsumerGroupInfo>, ErrorCode> {
-        let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
+        let located = self.locate(Operation::Describe, name, MissingGroupPolicy::Leave).await?;
         let stored = located.read(|stored| stored.map(ConsumerGroup::without_members)).await?;
         let catalogue = located.with_current_topics().await?.catalogue();
         let active = located.check(|group, _| {
@@ -236,7 +238,7 @@ impl ConsumerGroups<'_> {
     }
 
     async fn stored_commits(self, name: &str) -> Result<MirrorAnswer, ErrorCode> {
-        let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
+        let located = self.locate(Operation::Describe, name, MissingGroupPolicy::Leave).await?;
         let stored = located.read(|stored| stored.map(ConsumerGroup::without_members)).await?;
         let catalogue = located.with_current_topics().await?.catalogue();
         let current = stored.map(|stored| positions::current(&catalogue, &stored)).unwrap_or_default();
@@ -262,7 +264,7 @@ impl ConsumerGroups<'_> {
     }
 
     async fn set_offsets(self, name: &str, offsets: Vec<(LogId, Offset)>) -> Result<(), ErrorCode> {
-        let located = self.locate(Operation::Read, name, Missing::Create).await?;
+        let located = self.locate(Operation::Read, name, MissingGroupPolicy::Create).await?;
         // No client has read a record there, so the leader epoch is unknown.
         let offset = |at: Offset| ConsumerOffset {
             offset: at.into(),
@@ -278,7 +280,7 @@ impl ConsumerGroups<'_> {
     /// Adds the commits for logs that have none. A commit for an earlier generation of the channel does not
     /// count, because it only means "from the first record".
     async fn add_commits(self, name: &str, mut commits: Vec<Commit>) -> Result<(), ErrorCode> {
-        let located = self.locate(Operation::Read, name, Missing::Create).await?;
+        let located = self.locate(Operation::Read, name, MissingGroupPolicy::Create).await?;
         let is_missing = |stored: Option<&ConsumerGroup>, log: LogId| {
             stored.is_none_or(|stored| !stored.offsets.contains_key(&log))
         };

@@ -1,7 +1,9 @@
-//! What needs which master key, and what is still plain: from the catalogue, all members and the archive.
+//! Before an operator destroys a master key, the operator must know that nothing needs it. This module
+//! reports what needs which master key, and what is not encrypted yet. It asks the catalogue (the replicated
+//! metadata of the cluster), all members and the archive.
 //!
-//! An operator destroys a key because of this answer. So it needs a confirmed catalogue, and names each part that it
-//! could not examine.
+//! A wrong answer could cost data. So this node first confirms with a majority that its catalogue is current.
+//! The answer names each node, backup or archive that could not be examined.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,12 +29,12 @@ use crate::error::BrokerError;
 const ABANDONED_AFTER: Duration = Duration::from_secs(3);
 
 /// `None` if the node has no archive.
-type Archived = Result<Option<ArchivedKeys>, String>;
+type ArchivedKeysResult = Result<Option<ArchivedKeys>, String>;
 
 /// A task that reads the archive. That may take longer than one request. It ends if this value is dropped.
 #[derive(Debug)]
 pub(super) struct Inventory {
-    result: oneshot::Receiver<Archived>,
+    result: oneshot::Receiver<ArchivedKeysResult>,
     abandoned_at: Deadline,
 }
 
@@ -89,7 +91,7 @@ impl Keys<'_> {
     }
 
     /// Begins or continues to read the archive. `None` while that goes on.
-    async fn inventory(self, handle: &NodeHandle) -> Option<Archived> {
+    async fn inventory(self, handle: &NodeHandle) -> Option<ArchivedKeysResult> {
         let effects = self.context.effects();
         let deadline = effects.after(REPORTS_MAX);
         let mut running = effects.by(deadline, self.shared.inventory.lock()).await?;

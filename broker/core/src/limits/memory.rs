@@ -1,8 +1,10 @@
-//! The memory of a node, and the budgets that follow from it. `docs/reference/limits.md` has the same rules as a table.
+//! An operator should need to set only one number for the memory of a node. This module derives all memory
+//! budgets from that limit. `docs/reference/limits.md` has the same rules as a table.
 //!
-//! - The memory for connections and responses grows with the limit, because more of it serves more clients.
-//! - Each other budget has its full size from 2 GiB on: a longer queue would only add latency. Below that, it shrinks in
-//!   proportion, down to a floor. The floors let the largest batch pass.
+//! - The numbers of connections and logins, and the memory for all responses, grow with the limit, because more
+//!   memory serves more clients.
+//! - Every other budget has its full size from 2 GiB on, because a longer queue would only add latency. Below
+//!   2 GiB, the budget shrinks in proportion, down to a minimum. The minimums still let the largest batch pass.
 //!
 //! The nodes of a cluster may have different limits. So no budget here decides what a replica stores, or which entries it
 //! can take from its leader.

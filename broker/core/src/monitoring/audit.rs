@@ -1,13 +1,16 @@
-//! Writes the audit log: creates its channel, and appends changes and activity to it as JSON.
+//! The audit log must get every change of the cluster, but a request must not wait for an append to the audit
+//! log. So this module writes in the background. It creates the audit channel, and appends two kinds of records
+//! as JSON:
 //!
-//! - **Changes** wait in the catalogue. The leader of the meta group appends the oldest ones, and only then removes them there.
-//!   So no failover loses one.
-//! - **Activity** waits in the memory of its node, which appends it once a second.
+//! - **Changes** wait in the *outbox*, a list in the catalogue (the metadata that the meta group replicates).
+//!   The leader of the meta group appends the oldest changes, and only then removes them from the catalogue. So
+//!   a failover loses no change.
+//! - **Activity** (logins, refusals and accesses) waits in the memory of its node, which appends it once a
+//!   second. A crash of the node loses the activity that is not appended yet.
 //!
-//! An append with an unknown outcome is repeated, so a record may appear twice. Idempotency keys would prevent most of that, but
-//! clients could fill their table, and so stop the audit log.
-//!
-//! No request waits for this module.
+//! An append with an unknown outcome is repeated, so a record may appear twice. Idempotency keys, by which a
+//! log recognizes a repeated append, would prevent most duplicates. But clients could fill the table of these
+//! keys, and so stop the audit log.
 //!
 //! Not here: the outbox (`tidelog_state::audit`), and what a caller adds or may do (`crate::context`).
 
@@ -26,10 +29,10 @@ use tidelog_wire::ids::{GroupId, NodeId, Partition};
 use tidelog_wire::lengths::wide;
 
 use crate::channels::random_uuid;
-use crate::context::activity::{Activity, ActivityKind, Counted};
+use crate::context::activity::{Activity, ActivityCount, ActivityKind};
 use crate::context::{Context, WAITING_FOR_TENANTS_MAX};
 use crate::error::BrokerError;
-use crate::fairness::InUse;
+use crate::fairness::LimitUsage;
 use crate::records;
 use crate::records::channel_appends::{ChannelAppend, NewRecord};
 
@@ -51,13 +54,13 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug)]
 pub(crate) struct Writer {
     own: Arc<Context>,
-    records: Arc<records::Shared>,
+    records: Arc<records::RecordsState>,
     /// The batches of activity that the audit log may lack. The table keeps all newer activity.
     unsent: tokio::sync::Mutex<VecDeque<Vec<String>>>,
 }
 
 impl Writer {
-    pub(crate) fn new(own: &Arc<Context>, records: &Arc<records::Shared>) -> Self {
+    pub(crate) fn new(own: &Arc<Context>, records: &Arc<records::RecordsState>) -> Self {
         Self { own: Arc::clone(own), records: Arc::clone(records), unsent: tokio::sync::Mutex::default() }
     }
 
@@ -93,7 +96,7 @@ impl Writer {
         let read = move || {
             let own = own.upgrade().filter(|own| own.meta_leader() == Some(own.node()))?;
             let used = wide(own.handle()?.catalogue().waiting_change_count());
-            Some(InUse { owner: None, used, max: wide(WAITING_FOR_TENANTS_MAX) })
+            Some(LimitUsage { owner: None, used, max: wide(WAITING_FOR_TENANTS_MAX) })
         };
         let task =
             "Let the channel `__tidelog_audit` take records again: start its nodes, or free their disks.";
@@ -256,7 +259,7 @@ fn change_record(WaitingChange { sequence, event, address }: &WaitingChange) -> 
     record.to_string()
 }
 
-fn activity_record(node: NodeId, Counted { activity, time, count }: &Counted) -> String {
+fn activity_record(node: NodeId, ActivityCount { activity, time, count }: &ActivityCount) -> String {
     let Activity { kind, principal, address, subject } = activity;
     let text = match (kind, subject) {
         (_, None) => "further ones, without their details".to_owned(),

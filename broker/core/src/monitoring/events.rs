@@ -1,4 +1,6 @@
-//! Events: reading the list, and acknowledging losses.
+//! Operators need to see what has happened in the cluster, and to confirm that they know of a loss. This
+//! module reads the list of events, and acknowledges losses. The health check of the cluster reports lost
+//! records until an operator acknowledges the loss.
 //!
 //! Not here: the list, and how it is replicated (`tidelog_state::cluster::events`); noting events, and refused
 //! requests (`crate::context`).

@@ -1,16 +1,21 @@
-//! The health verdict: the one place that decides whether a cluster is healthy.
+//! People, scripts and alerts all ask whether the cluster is healthy, and they must get the same answer. This
+//! module is the one place that decides it. Its answer is the *verdict*: one word for the whole cluster, and a
+//! list of *findings*. A finding is one thing that is wrong, with its evidence, its risk and the next step.
 //!
 //! 1. Each node [reports](report) what it knows about itself. It judges nothing.
-//! 2. The node that is asked collects the reports of all members. A peer relays those beyond a dead link.
-//! 3. A [`Survey`] finds the state of each node and raft group from these reports and the catalogue.
-//! 4. The rules in [`findings`] turn that into findings. The worst one is the verdict.
+//! 2. The node that a client asks collects the reports of all members. If a link is dead, a peer relays the
+//!    report.
+//! 3. A [`Survey`] finds the state of each node and raft group from these reports and the catalogue, which is
+//!    the replicated metadata of the cluster.
+//! 4. The rules in [`findings`] turn the survey into findings. The worst finding decides the verdict.
 //!
-//! Steps 3 and 4 are pure functions. No step needs a majority. A group counts as served only if its leader says so
-//! now, so a missing report can only make the verdict worse. But a late report proves no outage: the groups that this
-//! node may lead are unknown. The child of a split has a few seconds to start.
+//! Steps 3 and 4 are pure functions. No step needs a majority. A raft group counts as served only if its
+//! leader says so now, so a missing report can only make the verdict worse. But a late report proves no
+//! outage: the raft groups that the late node may lead count as unknown. A new raft group that was just split
+//! off another gets a few seconds to start.
 //!
-//! The verdict is a hint for people. It changes nothing in the cluster, except that it records the losses that it
-//! finds. So these stay visible after their traces are gone.
+//! The verdict is a hint for people. It changes nothing in the cluster, except that it stores a note in the
+//! catalogue for each loss of records that it finds. So a loss stays visible after its traces are gone.
 //!
 //! Not here: how the verdict is shown (front-ends and tools), and the list of losses (the catalogue).
 
@@ -27,26 +32,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
     Answer, BalanceConcerns, EventKind, Health, HealthRequest, KeyProblems, Level, NodeReport, OpenRecords,
     TypedRequest, typed,
 };
 use tidelog_node::runtime::{Confirmation, NodeHandle};
-use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs, with_channel_names};
 
 use super::Monitoring;
 use crate::effects::Effects;
 use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::monitoring::usage::queues::{self, NodeQueues};
-use crate::mutex::Mutex;
 use balance::{GroupAges, MoveWatch};
 use mirrors::KnownMirrors;
 use survey::Survey;
 
 /// How long a node waits for the reports of the others.
 const REPORTS_MAX: Duration = Duration::from_millis(700);
-/// When the reports are collected again while a group may be changing its leader, from the start of the survey.
+/// When the reports are collected again while a raft group may be changing its leader, from the start of the
+/// survey.
 const AGAIN_AT: [Duration; 3] =
     [Duration::from_millis(50), Duration::from_millis(200), Duration::from_millis(500)];
 /// Pages and metrics may show a verdict of this age.
@@ -242,6 +248,11 @@ impl Monitoring<'_> {
             findings::blame_empty_directory(&mut health, handle.unknown_because());
         }
 
+        // The nodes report errors without the names of channels.
+        for line in health.findings.iter_mut().flat_map(|finding| &mut finding.evidence) {
+            *line = with_channel_names(line, |generation| catalogue.name_of(generation));
+        }
+
         // A loss stays for good, so an outdated catalogue is no reason for one.
         for loss in losses.into_iter().filter(|_| is_confirmed) {
             handle.note_loss(loss.key, loss.text, loss.logs);
@@ -249,8 +260,9 @@ impl Monitoring<'_> {
         Ok(Arc::clone(&newest.insert((begun, Arc::new(health))).1))
     }
 
-    /// The reports, and when they were asked for. They are not of one moment: the old leader of a group may report after a
-    /// planned change, and the new one before it. So a group whose voters run is in trouble only if it stays so.
+    /// The reports, and when they were asked for. They are not of one moment: the old leader of a raft group
+    /// may report after a planned change, and the new one before it. So a group whose voters run is in trouble
+    /// only if it stays so.
     async fn settled_reports(self, handle: &NodeHandle) -> (TimestampMs, BTreeMap<NodeId, NodeReport>) {
         let effects = self.context.effects();
         let mut again = AGAIN_AT.map(|time| effects.after(time)).into_iter();

@@ -1,18 +1,19 @@
-//! The page of metrics for Prometheus, in its text format 0.0.4.
+//! Prometheus scrapes a page of metrics from each node. This module writes that page, in the text format
+//! 0.0.4.
 //!
-//! Each request builds a registry. It gets the declared metrics of broker, consensus and transport, and values
-//! that are read at that moment. A value that is unknown has no sample.
+//! Each request builds a new registry. The registry gets the declared metrics of broker, consensus and
+//! transport, and further values that are read at that moment. An unknown value has no sample.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `verdict` | the health of the cluster |
-//! | `balance` | moves, and the load of each node |
+//! | `balance` | splits of raft groups, moves of replicas, and the load of each node |
 //! | `names` | channels and consumer groups, with a bounded number of series |
 //! | `queues` | work queues, by share group and channel |
-//! | `transactions` | open transactions, and how others have ended |
+//! | `transactions` | open transactions, and counts of ended transactions by cause |
 //! | `mirrors` | the lag of each mirror |
 //! | `process` | processor time, memory and files |
-//! | `samples` | a family whose values are read for one page |
+//! | `samples` | a helper type for metrics whose values are read when Prometheus asks |
 
 mod balance;
 mod mirrors;

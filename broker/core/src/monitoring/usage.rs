@@ -1,19 +1,22 @@
-//! How the cluster is used: sizes and rates of channels, the lag of consumer groups, work queues, and the last hour.
+//! Operators want to see how the whole cluster is used, but each node knows only its part. This module
+//! combines the sizes and rates of channels, the lag of consumer groups, the work queues, and the history of
+//! the last hour.
 //!
-//! 1. Each node counts what it serves, and takes a sample every 5 s. All of that is in memory only.
-//! 2. The node that a client asks collects the parts of all nodes, and merges them. A node answers for its part
-//!    without asking another one.
-//! 3. All clients share the merged result. Each gets only what it may see.
+//! 1. Each node counts what it serves, and takes a sample every 5 s. It keeps the samples only in memory.
+//! 2. The node that a client asks collects the parts of all nodes, and merges them. A node answers for its
+//!    part without asking another node.
+//! 3. All clients share the merged result. Each client gets only what it may see.
 //!
-//! A part that is missing makes the values unknown that depend on it. It never makes them 0.
+//! If a part is missing, the values that depend on it are unknown. They never become 0. The exception is the
+//! history, which adds up the nodes that answer.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `channels` | sizes and rates of channels |
-//! | `unread` | what lies behind a position in a log, and how old it is |
+//! | `unread` | how many offsets follow a position in a log, and the age of the first unread record |
 //! | `lag` | the lag of consumer groups, and its trend |
 //! | `queues` | the sums of work queues, and which of them are stuck |
-//! | `starts` | what holds the start of each log |
+//! | `starts` | what keeps the oldest records of each log from being removed |
 //! | `preview` | what a change of channels would destroy |
 //! | `connections`, `readers` | who is connected, and who reads a channel |
 //! | `history` | the last hour |
@@ -39,7 +42,7 @@ use std::time::Duration;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{SAMPLE_SECONDS, TREND_SECONDS, UsageAnswer, UsageRequest};
 
-use super::{Monitoring, Shared};
+use super::{Monitoring, MonitoringState};
 use crate::effects::Effects;
 use crate::error::{BrokerError, not_ready};
 
@@ -52,7 +55,7 @@ pub(crate) struct Usage {
     channels: channels::Sizes,
     append_times: unread::AppendTimes,
     lags: lag::Lags,
-    queues: queues::Measures,
+    queues: queues::QueueUsageCaches,
     history: history::History,
     /// Set once the node takes samples.
     names_max: OnceLock<usize>,
@@ -193,7 +196,7 @@ impl Monitoring<'_> {
     }
 }
 
-async fn take_samples(shared: Weak<Shared>, effects: Effects) {
+async fn take_samples(shared: Weak<MonitoringState>, effects: Effects) {
     for round in 1_u64.. {
         effects.sleep(history::until_next_sample(effects.clock.wall())).await;
         let Some(shared) = shared.upgrade().filter(|shared| !shared.own.is_stopping()) else { return };

@@ -1,23 +1,31 @@
-//! Delayed records. They stay in the log, and the queue stores nothing for a single one.
+//! A queue may have millions of delayed records (records with a delivery time), too many to store a state for
+//! each. So delayed records stay in the log, and the queue stores only a mark and some ranges of offsets.
 //!
-//! 1. The queue takes delayed records in the order of (time, offset). Its *mark* is the last one that it has taken.
-//! 2. When it reaches a delayed record above the mark, it passes it, and only widens a *span* of offsets. One below the
-//!    mark is an ordinary record, which waits if it is not due.
-//!    So a record in a span is still to be delivered exactly if it is above the mark.
-//! 3. The leader caches the earliest of these. The cache has *all* of them below its cutoff, and only those are taken. So the
-//!    mark never passes a record.
-//! 4. Before the cache runs out, a search reads the spans for the next ones, while the queue goes on.
+//! 1. When delayed records become due, the queue *takes* them for delivery in the order of (time, offset).
+//!    Its *mark* is the last record that it has taken.
+//! 2. When the queue reaches a delayed record above the mark, it moves on without storing the record. It only
+//!    widens a *span*, a range of offsets that contains such records. A record below the mark is an ordinary
+//!    record, which waits if it is not due. So a delayed record in a span is still to be delivered exactly if
+//!    it is above the mark.
+//! 3. The leader caches the earliest records above the mark. The cache has *all* such records below a
+//!    *cutoff* in (time, offset), and the queue takes records only from there. So the mark never skips a
+//!    record.
+//! 4. Before the cache runs out, a search reads the spans for the next records, while the queue goes on.
+//!
+//! For example, offsets 5, 6 and 7 are due at 12:00, 10:00 and 11:00. The queue stores one span, `5..8`. At
+//! 10:00 it takes offset 6, and the mark becomes (10:00, 6). Offsets 7 and 5 are above the mark, so they are
+//! still to come.
 //!
 //! Not here: reading the log for a search (`super::leader`).
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use tidelog_engine::seeded;
-use tidelog_state::queues::{Due, NEVER, Progress, Queue, SPANS_MAX, Span};
+use tidelog_state::queues::{DueRecord, NEVER, Progress, Queue, SPANS_MAX, Span};
 use tidelog_wire::ids::{Offset, TimestampMs};
 
 /// Above every delayed record.
-const LAST: Due = (NEVER, Offset(u64::MAX));
+const LAST: DueRecord = (NEVER, Offset(u64::MAX));
 /// A span is widened only up to so many offsets, until there are too many spans.
 const SPAN_OFFSETS: u64 = 4096;
 /// A search begins so long before the cache runs out.
@@ -26,11 +34,11 @@ const LOOK_AHEAD_MS: i64 = 60_000;
 /// What a leader knows of the delayed records of one queue.
 #[derive(Debug)]
 pub(super) struct Delays {
-    cache: BTreeSet<Due>,
+    cache: BTreeSet<DueRecord>,
     /// The cache takes only records below it.
-    cutoff: Due,
+    cutoff: DueRecord,
     /// While a search runs, the cache is complete only below this.
-    searching_from: Option<Due>,
+    searching_from: Option<DueRecord>,
     /// Most records in the cache.
     pub(super) capacity: usize,
     /// The spans that have changed since the last entry.
@@ -42,11 +50,11 @@ pub(super) struct Delays {
 pub(super) struct Search {
     /// The spans that it has not read, the earliest one last.
     spans: Vec<(Offset, Span)>,
-    floor: Due,
-    mark: Due,
-    found: BinaryHeap<Due>,
+    floor: DueRecord,
+    mark: DueRecord,
+    found: BinaryHeap<DueRecord>,
     /// It has left out the records from here on.
-    cutoff: Due,
+    cutoff: DueRecord,
     capacity: usize,
 }
 
@@ -63,7 +71,7 @@ impl Search {
     }
 
     /// Takes a delayed record of a span.
-    pub(super) fn note(&mut self, due: Due) {
+    pub(super) fn note(&mut self, due: DueRecord) {
         if due >= self.floor && due > self.mark && due < self.cutoff {
             self.found.push(due);
             if self.found.len() > self.capacity {
@@ -86,12 +94,12 @@ impl Delays {
         self.searching_from.is_some()
     }
 
-    fn complete_below(&self) -> Due {
+    fn complete_below(&self) -> DueRecord {
         self.searching_from.map_or(self.cutoff, |from| from.min(self.cutoff))
     }
 
     /// The cached records from `first` on, as far as none is missing among them.
-    pub(super) fn known_from(&self, first: Due) -> impl Iterator<Item = Due> {
+    pub(super) fn known_from(&self, first: DueRecord) -> impl Iterator<Item = DueRecord> {
         self.cache.range(first..).copied().take_while(|due| *due < self.complete_below())
     }
 
@@ -102,7 +110,9 @@ impl Delays {
     }
 
     /// Passes the delayed record at the queue's next offset. It must be above the mark.
-    pub(super) fn pass(&mut self, queue: &mut Queue, due: Due) {
+    pub(super) fn pass(&mut self, queue: &mut Queue, due: DueRecord) {
+        debug_assert!(due > queue.progress.mark, "a span can hold only records above the mark");
+
         let (time, offset) = due;
         let own = Span { end: offset.plus(1), lowest: time, last: due, count: 1 };
         let last = queue.spans.last_key_value().filter(|(start, _)| offset < start.plus(SPAN_OFFSETS));
@@ -111,6 +121,8 @@ impl Delays {
         if queue.spans.len() > SPANS_MAX {
             self.merge_nearest(queue);
         }
+        debug_assert!(queue.spans.len() <= SPANS_MAX, "one merge keeps the number of spans within its limit");
+
         if due < self.cutoff {
             self.cache.insert(due);
         }
@@ -142,6 +154,10 @@ impl Delays {
 
             // Without a span, retention has removed the record.
             let Some((start, span)) = span_of(&queue.spans, due.1) else { continue };
+            debug_assert!(
+                due > queue.progress.mark,
+                "the mark never passes a delayed record that was not taken"
+            );
             queue.progress.mark = due;
             if seeded!(MarkWithoutOffset) {
                 queue.progress.mark = (due.0, Offset(u64::MAX));
@@ -194,6 +210,11 @@ impl Delays {
 
     /// Begins a search, if the cache would run out soon after `now`.
     pub(super) fn begin_search(&mut self, queue: &Queue, now: TimestampMs) -> Option<Search> {
+        debug_assert!(
+            self.cache.last().is_none_or(|last| *last < self.cutoff),
+            "the cache ends below its cutoff"
+        );
+
         let is_soon = self.cutoff != LAST && self.cutoff.0.get() <= now.get().saturating_add(LOOK_AHEAD_MS);
         if !is_soon || self.is_searching() || self.cache.len() > self.capacity / 2 {
             return None;
@@ -212,6 +233,8 @@ impl Delays {
 
     /// Takes the result of the search. `None` if it has failed.
     pub(super) fn end_search(&mut self, search: Option<Search>) {
+        debug_assert!(self.is_searching(), "only the running search has a result");
+
         let Some(from) = self.searching_from.take() else { return };
         self.cutoff = self.cutoff.min(search.as_ref().map_or(from, |search| search.cutoff));
         // Single inserts in ascending order would leave each node of the tree half empty.

@@ -1,16 +1,18 @@
-//! Work queues for a client that knows only one node and keeps no session, such as a client of HTTP.
+//! An HTTP client knows only one node and keeps no session, but the queues of a channel have leaders on many
+//! nodes. So this node does for the client what a native worker does itself:
 //!
-//! This node does what a native worker does itself:
+//! 1. It asks the leaders of the channel for records, one after the other. The first leader that has records
+//!    ends the request. So a record that must be delivered without other records, as on its last attempt,
+//!    stays alone.
+//! 2. No leader waits for records, because only a few requests may be open between two nodes. This node waits
+//!    instead, and its own replicas tell it which leaders to ask again.
+//! 3. Each record gets a *receipt*, which has everything that its acknowledgement needs. So any node can
+//!    forward the acknowledgement.
 //!
-//! 1. It asks the leaders of the channel for records, one after the other. The first one that has some ends the request.
-//!    So a record that must be alone stays alone.
-//! 2. No leader waits, because few requests may be open between two nodes. This node waits instead, and its own replicas
-//!    tell it which leaders to ask again.
-//! 3. Each record gets a receipt, which has all that its acknowledgement needs. So any node can pass that on.
-//!
-//! A queue confirms each acknowledgement of a finished record. Two checks keep that from misleading a client. A receipt has
-//! a checksum over its queue and its channel, so it counts nowhere else. A release or a rejection first renews the lock,
-//! which fails unless the client still has it.
+//! A queue usually confirms the acknowledgement of a record that is already finished, so that a client can
+//! repeat it. Two checks keep that from misleading a client. First, a receipt has a checksum over its queue
+//! and its channel, so it is valid nowhere else. Second, a release or a rejection first renews the lock,
+//! which fails unless the client still has the lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +22,7 @@ use futures_util::future::join_all;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
     AcknowledgeType, Acknowledgement, Acknowledgements, ErrorReply, FailureReport, QueueAnswer, QueueRequest,
-    Request, Retry, TakeRequest, Taken, TakenLog, WORKER_SETTINGS, typed,
+    Request, Retry, TakeRequest, TakeResult, TakenLog, WORKER_SETTINGS, typed,
 };
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, Partition, QueueId};
@@ -79,9 +81,9 @@ impl<'a> WorkQueues<'a> {
         self.records().forwarder()
     }
 
-    /// As [`WorkQueues::subscribe`], on any node. The queues begin at the first record, unless somebody has set
-    /// `share.auto.offset.reset`. A new group gets the [`WORKER_SETTINGS`], but no dead-letter channel, because the
-    /// client needs only the permission to read.
+    /// As [`WorkQueues::subscribe`], on any node. The queues begin at the first record, unless somebody has
+    /// set `share.auto.offset.reset`. A new share group gets the [`WORKER_SETTINGS`], but no dead-letter
+    /// channel, because the client needs only the permission to read.
     pub async fn subscribe_anywhere(self, group: &str, channel: &str) -> Result<(), ErrorReply> {
         let starts = self.default_starts(group, channel).await.map_err(|error| error.reply())?;
         self.create_for_workers(group, channel).await?;
@@ -90,7 +92,8 @@ impl<'a> WorkQueues<'a> {
         self.route(QueueRequest::Subscribe { group, channel, starts, tenant: None }).await
     }
 
-    /// Creates a missing group. The caller has checked the permission to read it, and has a current catalogue.
+    /// Creates a missing share group. The caller has checked the permission to read it, and has a current
+    /// catalogue.
     async fn create_for_workers(self, group: &str, channel: &str) -> Result<(), ErrorReply> {
         let catalogue = self.context.open().map_err(|error| error.reply())?.catalogue();
         if catalogue.share_groups().get(group).is_some() {
@@ -100,7 +103,8 @@ impl<'a> WorkQueues<'a> {
             return Err(BrokerError::ConsumerGroupExists { name: group.to_owned() }.reply());
         }
 
-        // A refused subscription must leave no group behind, because this client may not be able to delete it.
+        // A refused subscription must leave no share group behind, because this client may not be able to
+        // delete it.
         drop(self.admit_subscription(&catalogue, channel).map_err(|error| error.reply())?);
         let changes = WORKER_SETTINGS.map(|(name, value)| (name.to_owned(), Some(value.to_owned())));
         self.store_settings(group, changes.into(), true).await.map_err(|error| error.reply())
@@ -124,7 +128,7 @@ impl<'a> WorkQueues<'a> {
         Ok(vec![(first, Offset::ZERO)])
     }
 
-    /// Finds the queues of `group` for `channel`. Fails unless the group has subscribed to it.
+    /// Finds the queues of `group` for `channel`. Fails unless the share group has subscribed to it.
     pub async fn gateway(self, group: &'a str, channel: &str) -> Result<QueueGateway<'a>, BrokerError> {
         self.check_group(Operation::Read, group)?;
         self.context.check_channel(Operation::Read, channel)?;
@@ -249,7 +253,7 @@ impl QueueGateway<'_> {
         self.jobs_of(&taken, payload)
     }
 
-    fn jobs_of(self, taken: &Taken, mut payload: Bytes) -> Result<Vec<LockedJob>, BrokerError> {
+    fn jobs_of(self, taken: &TakeResult, mut payload: Bytes) -> Result<Vec<LockedJob>, BrokerError> {
         let mut jobs = Vec::new();
         for &TakenLog { log, bytes, ref acquired } in &taken.logs {
             let failed = |error: &dyn ToString| BrokerError::ReadFailed { log, reason: error.to_string() };

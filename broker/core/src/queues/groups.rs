@@ -1,6 +1,8 @@
-//! What operators do with share groups: configure, list, describe, reset and delete them.
+//! Operators need to configure, list, describe, reset and delete share groups. This module answers these
+//! requests. It also passes the other native requests about queues to their modules.
 //!
-//! The group's coordinator answers if members matter, and any node otherwise.
+//! Describing, resetting and deleting depend on the members, so only the share group's *coordinator* answers
+//! them: the node that gets the heartbeats of the members. Any node can configure and list share groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,14 +93,14 @@ impl<'a> WorkQueues<'a> {
         }))
     }
 
-    /// All settings of a group as this node knows them, also before it exists.
+    /// All settings of a share group as this node knows them, also before it exists.
     pub fn settings(self, group: &str) -> Result<Vec<SettingInfo>, BrokerError> {
         self.check_group(Operation::DescribeConfigs, group)?;
         Ok(settings::describe(&stored_settings(&self.context.open()?.catalogue(), group)))
     }
 
-    /// Checks what [`WorkQueues::configure`] would change. To decide where dead letters go, the client needs `read`
-    /// on all channels of the group, and `write` on the target.
+    /// Checks what [`WorkQueues::configure`] would change. To decide where dead letters go, the client needs
+    /// `read` on all channels of the share group, and `write` on the target.
     pub async fn check_settings(
         self,
         group: &str,
@@ -212,10 +214,11 @@ impl<'a> WorkQueues<'a> {
         ))
     }
 
-    /// Sets settings of a group, or with `None` resets them. With `only_new`, an existing group stays as it is, and then the
-    /// permission to read it is enough.
+    /// Sets settings of a share group, or with `None` resets them. With `only_new`, an existing group stays
+    /// as it is, and then the permission to read it is enough.
     ///
-    /// After a change of where dead letters go, they are written for this client. Only an administrator can name another one.
+    /// After a change of where dead letters go, they are written for this client. Only an administrator can
+    /// name another principal.
     pub async fn configure(
         self,
         group: &str,
@@ -272,7 +275,7 @@ impl<'a> WorkQueues<'a> {
         Ok(())
     }
 
-    /// The groups that the client may see, by name.
+    /// The share groups that the client may see, by name.
     pub async fn list(self) -> Result<Vec<ShareGroupSummary>, BrokerError> {
         self.context.check_lists()?;
         let catalogue = self.current_catalogue().await?;
@@ -286,7 +289,8 @@ impl<'a> WorkQueues<'a> {
             .collect())
     }
 
-    /// The groups that have ever subscribed, that this node coordinates and the client may see. Kafka's tools ask every node.
+    /// The share groups that have ever subscribed, that this node coordinates and the client may see. Kafka's
+    /// tools ask every node.
     pub fn coordinated(self) -> Result<Vec<ListedGroup>, BrokerError> {
         self.context.check_lists()?;
         let handle = self.context.open()?;
@@ -322,7 +326,7 @@ impl<'a> WorkQueues<'a> {
         names.filter(|name| self.may_see_channel(name)).cloned().collect()
     }
 
-    /// Describes a group with its queues. `None` if there is no such group.
+    /// Describes a share group with its queues. `None` if there is no such group.
     pub async fn describe(self, group: &str) -> Result<Option<ShareGroupInfo>, BrokerError> {
         self.coordinate(Operation::Describe, group)?;
         let catalogue = self.current_catalogue().await?;
@@ -347,7 +351,7 @@ impl<'a> WorkQueues<'a> {
         Ok(Some(ShareGroupInfo { channels, settings, members, queues, unknown }))
     }
 
-    /// The states of the group's queues in `logs`, and the logs whose leaders have not told them.
+    /// The states of the share group's queues in `logs`, and the logs whose leaders have not told them.
     async fn states(
         self,
         catalogue: &Catalogue,
@@ -374,7 +378,7 @@ impl<'a> WorkQueues<'a> {
         (queues, logs.into_iter().collect())
     }
 
-    /// Fails if the group has members, or locked or dead records in `logs`. Returns its queues there.
+    /// Fails if the share group has members, or locked or dead records in `logs`. Returns its queues there.
     async fn check_unused(
         self,
         catalogue: &Catalogue,
@@ -389,7 +393,7 @@ impl<'a> WorkQueues<'a> {
         unknown.retain(|log| {
             place::group_of(catalogue, *log).is_ok_and(|stored_by| !catalogue.is_group_lost(stored_by))
         });
-        unknown.first().map_or(Ok(queues), |log| Err(not_ready!("the queue of log {log}")))
+        unknown.first().map_or(Ok(queues), |log| Err(not_ready!("the queue of {log:#}")))
     }
 
     /// Whether a reset to `start` would forget a dead letter.
@@ -398,8 +402,8 @@ impl<'a> WorkQueues<'a> {
         Ok(!found.is_empty())
     }
 
-    /// Lets queues begin again at these offsets, or at the nearest ones in their logs. Subscribes the group where necessary.
-    /// To forget dead letters, the client needs `delete` on the group.
+    /// Lets queues begin again at these offsets, or at the nearest ones in their logs. Subscribes the share
+    /// group where necessary. To forget dead letters, the client needs `delete` on the group.
     ///
     /// The queues are in several raft groups, so a reset is not atomic. It checks all queues before it changes one. A
     /// failure after a change is [`BrokerError::PartlyReset`]. After any other error, no queue is reset.
@@ -501,7 +505,8 @@ impl<'a> WorkQueues<'a> {
         Ok(())
     }
 
-    /// Deletes the group's queues for one channel name, or the whole group. Returns whether there was anything to delete.
+    /// Deletes the share group's queues for one channel name, or the whole group. Returns whether there was
+    /// anything to delete.
     pub async fn delete(self, group: &str, channel: Option<&str>) -> Result<bool, BrokerError> {
         self.coordinate(Operation::Delete, group)?;
         channel.into_iter().try_for_each(|name| self.context.check_channel(Operation::Read, name))?;

@@ -1,4 +1,7 @@
-//! What the task of a queue gets, and what it answers after the entry of a round.
+//! One task on the leader decides all locks and acknowledgements of a queue, so that these decisions need no
+//! shared lock. Requests, timers and background reads send that task a message, which this module calls a
+//! *job*. (A job here is not a record for a worker.) The task decides all waiting jobs together, in one
+//! *round*. The answers to the jobs of a round wait here until the raft entry of the round is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,28 +13,29 @@ use tokio::sync::oneshot;
 
 use super::ahead::Pass;
 use super::delays::Search;
-use super::leader::skipped::Checked;
+use super::leader::skipped::CheckOutcome;
 use super::letters::copies::CopiedRecords;
 use super::letters::writing::Step;
-use super::packing::{AcquiredRecords, Ask};
+use super::packing::{AcquiredRecords, LockRequest};
 use super::pending_state::SessionEnd;
 use crate::error::BrokerError;
 
 /// Where an answer goes. The client may be gone.
-pub(super) type Answering<T> = oneshot::Sender<Result<T, BrokerError>>;
+pub(super) type AnswerSender<T> = oneshot::Sender<Result<T, BrokerError>>;
 
 #[derive(Debug)]
 pub(super) enum Job {
     /// Locks records.
-    Take(Ask, Answering<AcquiredRecords>),
+    Take(LockRequest, AnswerSender<AcquiredRecords>),
     /// Ends or renews locks.
-    Acknowledge(Acknowledging),
+    Acknowledge(AcknowledgeJob),
     /// Both in one round, and so in one entry.
-    AcknowledgeAndTake(Acknowledging, Ask, Answering<AcquiredRecords>),
+    AcknowledgeAndTake(AcknowledgeJob, LockRequest, AnswerSender<AcquiredRecords>),
     /// Retries or discards dead letters.
-    Settle(Settling, Answering<Settled>),
-    /// Points letters to the copies of their logs. Each copy comes with the offsets that it got.
-    Relink(BTreeMap<LogId, (LogId, Range<Offset>)>, Answering<()>),
+    Settle(SettleJob, AnswerSender<Settled>),
+    /// Points the queue to restored copies of its dead-letter logs. Each copy comes with the offsets that it
+    /// has.
+    Relink(BTreeMap<LogId, (LogId, Range<Offset>)>, AnswerSender<()>),
     /// Ends the locks of a session.
     EndSession(Holder, SessionEnd),
     /// Neither the log nor a letter has the records of these dead letters.
@@ -45,24 +49,24 @@ pub(super) enum Job {
     /// The pending state with this number has read records from their letters.
     Copied(u64, Result<CopiedRecords, BrokerError>),
     /// The pending state with this number has checked its skipped records.
-    Checked(u64, Result<Checked, BrokerError>),
+    Checked(u64, Result<CheckOutcome, BrokerError>),
     /// The step for dead letters that began in the round with this number has ended.
     DeadLettersWritten(u64, Result<Step, String>),
 }
 
 /// What a worker says about its records in one queue.
 #[derive(Debug)]
-pub(super) struct Acknowledging {
+pub(super) struct AcknowledgeJob {
     pub(super) holder: Holder,
     /// They are sorted, and do not overlap.
     pub(super) ranges: Vec<Acknowledgement>,
     pub(super) report: Option<Box<FailureReport>>,
-    pub(super) to: Answering<()>,
+    pub(super) to: AnswerSender<()>,
 }
 
 /// What an operator wants for some dead letters.
 #[derive(Debug)]
-pub(super) struct Settling {
+pub(super) struct SettleJob {
     pub(super) offsets: BTreeSet<Offset>,
     pub(super) action: DeadLetterAction,
     /// The starts of the logs with their letters, as far as the retry needs these.
@@ -72,10 +76,15 @@ pub(super) struct Settling {
 }
 
 impl Job {
+    /// Whether the sender waits for an answer in [`Answers::done`].
+    pub(super) const fn needs_confirmation(&self) -> bool {
+        matches!(self, Self::Acknowledge(_) | Self::AcknowledgeAndTake(..) | Self::Relink(..))
+    }
+
     pub(super) fn fail(self, error: &BrokerError) {
         match self {
             Self::Take(_, to) => drop(to.send(Err(error.clone()))),
-            Self::Acknowledge(Acknowledging { to, .. }) | Self::Relink(_, to) => {
+            Self::Acknowledge(AcknowledgeJob { to, .. }) | Self::Relink(_, to) => {
                 drop(to.send(Err(error.clone())));
             }
             Self::AcknowledgeAndTake(first, _, to) => {
@@ -97,9 +106,9 @@ impl Job {
 /// The answers of one round. They wait for its entry.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
-    pub(super) taken: Vec<(Holder, Result<AcquiredRecords, BrokerError>, Answering<AcquiredRecords>)>,
-    pub(super) done: Vec<(Result<(), BrokerError>, Answering<()>)>,
-    pub(super) settled: Vec<(Result<Settled, BrokerError>, Answering<Settled>)>,
+    pub(super) taken: Vec<(Holder, Result<AcquiredRecords, BrokerError>, AnswerSender<AcquiredRecords>)>,
+    pub(super) done: Vec<(Result<(), BrokerError>, AnswerSender<()>)>,
+    pub(super) settled: Vec<(Result<Settled, BrokerError>, AnswerSender<Settled>)>,
 }
 
 impl Answers {

@@ -1,7 +1,9 @@
-//! Order per key: a record waits while an earlier one with its key is unfinished.
+//! Some applications need the records of one key in order, although many workers run at once. With order per
+//! key, a record waits while an earlier record with its key is unfinished.
 //!
-//! The keys are not replicated. A new leader reads those of all unfinished records again, before it delivers any. It keeps
-//! only their hashes, so two keys may rarely wait for each other.
+//! The keys are not replicated. A new leader reads the keys of all unfinished records again, before it
+//! delivers any record. It keeps only hashes of the keys, so in rare cases two different keys wait for each
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,19 +1,25 @@
-//! The task of one queue, at the leader of its log.
+//! Each lock and each acknowledgement must be durable, but a raft entry for each would be too slow. So the
+//! leader of a log runs one task for each queue, which decides many requests in one *round*.
 //!
 //! Each round:
-//! 1. checks that this node leads, and that its pending state is the stored queue;
-//! 2. decides all jobs that wait: first the ends of locks, then new locks;
-//! 3. proposes the difference as one entry, and answers once that is applied;
-//! 4. starts the work that may take long: a search for delayed records, a read ahead of them, dead letters, reads
-//!    of their copies, and a check of [`skipped`] records. Their results are jobs again.
+//! 1. checks that this node leads, and that its *pending state* (its working copy of the queue) equals the
+//!    stored queue;
+//! 2. decides all waiting *jobs* (the messages of requests and timers): first the ends of locks, then new
+//!    locks;
+//! 3. proposes the difference as one entry, and answers once that entry is applied;
+//! 4. starts the work that may take long: searching for delayed records, reading them ahead, writing dead
+//!    letters (the notices of records that were given up), reading retried records from their dead letters,
+//!    and checking the records that a filter has [`skipped`]. The results arrive as jobs again.
 //!
-//! One entry at a time is enough, because the jobs that arrive meanwhile share the next one. The next round also waits
-//! briefly for the workers that this one has answered.
+//! One entry at a time is enough, because the jobs that arrive meanwhile share the next entry. The next round
+//! also waits briefly for the workers that this round has answered, so that their next requests share one
+//! entry too.
 //!
-//! A round with an acknowledgement always writes, also if it refuses it: only a commit proves that the pending state was current.
+//! A round with an acknowledgement always writes an entry, even if it refuses the acknowledgement. Only a
+//! commit proves that the pending state was current.
 //!
-//! The task ends when its queue needs no timer and has had no job for a while, or when this node no longer leads. After a
-//! split it continues in the child, as a new leader would.
+//! The task ends when its queue needs no timer and has had no job for a while, or when this node no longer
+//! leads. If a split moves the log to a new raft group, the task continues there, as a new leader would.
 
 pub(super) mod skipped;
 
@@ -35,20 +41,20 @@ use tidelog_state::queues::{
 use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
 use tokio::sync::{SemaphorePermit, mpsc, oneshot, watch};
 
-use super::ahead::{AHEAD_BYTES_MAX, Ahead};
+use super::ahead::{AHEAD_BYTES_MAX, ReadAheadCache};
 use super::delays::Search;
-use super::jobs::{Acknowledging, Answers, Job, Settling};
+use super::jobs::{AcknowledgeJob, Answers, Job, SettleJob};
 use super::letters::copies::{self, Copies};
-use super::letters::notices::Dead;
+use super::letters::notices::DeadRecord;
 use super::letters::writing::{self, Step};
-use super::packing::{AcquiredRecords, Ask, Company, Packing};
+use super::packing::{AcquiredRecords, LockRequest, OtherWork, RecordPacker};
 use super::pages::{Access, Pages, RecordLookup};
-use super::pending_state::{Now, PendingState, Removals, Source};
+use super::pending_state::{ClockReadings, PendingState, Removals, Source};
 use super::requests::tenant_of;
 use super::settings::ShareSettings;
 use super::space::Space;
-use super::table::Running;
-use super::{Shared, WorkQueues};
+use super::table::TaskHandle;
+use super::{WorkQueues, WorkQueuesState};
 use crate::effects::{Deadline, Effects};
 use crate::error::{BrokerError, not_ready};
 use crate::place;
@@ -75,15 +81,19 @@ impl WorkQueues<'_> {
             let (inbox, jobs) = mpsc::channel(JOBS_MAX);
             let task = Task { shared: Arc::clone(self.shared), key, group, inbox: inbox.clone() };
             self.context.spawn_watched("work queue", task.run(jobs));
-            Running { inbox, last_error: None, unclaimed: None }
+            TaskHandle { inbox, last_error: None, unclaimed: None }
         });
         if let Err(refused) = task.inbox.try_send(job) {
-            refused.into_inner().fail(&not_ready!("the busy queue of log {}", key.log));
+            refused.into_inner().fail(&not_ready!("the busy queue of {:#}", key.log));
         }
     }
 
-    pub(super) fn queue_clocks(self, handle: &NodeHandle) -> Now {
-        Now { clock: self.context.effects().now(), agreed: handle.cluster_time(), wall: handle.append_time() }
+    pub(super) fn queue_clocks(self, handle: &NodeHandle) -> ClockReadings {
+        ClockReadings {
+            clock: self.context.effects().now(),
+            agreed: handle.cluster_time(),
+            wall: handle.append_time(),
+        }
     }
 }
 
@@ -96,14 +106,15 @@ pub(super) fn serving_term(handle: &NodeHandle, group: GroupId) -> Result<Term, 
     }
 }
 
-/// The requests for which the next round waits, at most as long as the last one took. Workers that have accepted and taken at
-/// once soon return. Otherwise they would form two groups, and each would wait for the commit of the other.
-struct Awaited {
+/// The jobs for which the next round waits, at most as long as the last round took. Workers that acknowledge and
+/// take in one request soon return. Without the wait they would form two cohorts, and each cohort would wait for
+/// the commit of the other.
+struct ExpectedJobs {
     jobs: usize,
     until: Deadline,
 }
 
-impl Awaited {
+impl ExpectedJobs {
     /// Call it at the end of the round that started at `begun`.
     fn after_round(effects: &Effects, begun: Duration, jobs: usize) -> Self {
         let took = effects.now().saturating_sub(begun);
@@ -121,7 +132,7 @@ impl Awaited {
 
 #[derive(Clone)]
 struct Task {
-    shared: Arc<Shared>,
+    shared: Arc<WorkQueuesState>,
     key: QueueKey,
     group: GroupId,
     inbox: mpsc::Sender<Job>,
@@ -136,7 +147,7 @@ struct QueueLeader {
     share_group: String,
     state: PendingState,
     pages: Pages,
-    ahead: Ahead,
+    ahead: ReadAheadCache,
     /// Dropping it ends the pending state's searches, reads and letters.
     alive: watch::Sender<()>,
     /// The number of its delayed records, as the table knows it.
@@ -167,7 +178,7 @@ impl Task {
         let mut jobs = Vec::new();
         let mut next = effects.after(TICK);
         let mut idle_at = effects.after(IDLE_MAX);
-        let mut awaited = Awaited { jobs: 0, until: next };
+        let mut awaited = ExpectedJobs { jobs: 0, until: next };
 
         loop {
             tokio::select! {
@@ -198,7 +209,7 @@ impl Task {
                 }
             };
 
-            awaited = Awaited::after_round(effects, begun, looping + inbox.len());
+            awaited = ExpectedJobs::after_round(effects, begun, looping + inbox.len());
             let expiry = leader.as_ref().and_then(|leader| leader.state.next_expiry()).map(Deadline);
             next = expiry
                 .into_iter()
@@ -217,7 +228,7 @@ impl Task {
     }
 
     fn not_ready(&self) -> BrokerError {
-        not_ready!("the queue of log {}", self.key.log)
+        not_ready!("the queue of {:#}", self.key.log)
     }
 
     fn stored(&self, handle: &NodeHandle) -> Result<SharedQueues, BrokerError> {
@@ -305,7 +316,7 @@ impl Task {
             share_group: share_group.to_owned(),
             pages: Pages::new(key.log, settings.isolation),
             state: PendingState::of(queue, settings, channel.settings.delays(), now, exists),
-            ahead: Ahead::default(),
+            ahead: ReadAheadCache::default(),
             alive: watch::Sender::default(),
             delayed: 0,
             asked_at: now.clock,
@@ -337,7 +348,7 @@ impl Task {
             last: range.last,
             kind,
         });
-        let job = Acknowledging { holder, ranges: all.collect(), report: None, to: oneshot::channel().0 };
+        let job = AcknowledgeJob { holder, ranges: all.collect(), report: None, to: oneshot::channel().0 };
         drop(self.inbox.try_send(Job::Acknowledge(job)));
     }
 }
@@ -361,8 +372,11 @@ impl QueueLeader {
         queue.counts().locked >= settings.locks_max || queue.records().len() >= space.records_max
     }
 
-    /// After an error, the pending state is of no use.
+    /// Decides `jobs`, stores the decisions in one entry, and answers. After an error, the caller must drop the
+    /// pending state.
     async fn round(&mut self, jobs: Vec<Job>) -> Result<(), BrokerError> {
+        debug_assert!(jobs.len() <= JOBS_MAX, "a round has a limited number of jobs");
+
         let shared = Arc::clone(&self.task.shared);
         let queues = shared.own();
         let handle = queues.context.attached()?;
@@ -383,7 +397,14 @@ impl QueueLeader {
             self.letter_error = has_dead.then(|| "the disks are too full for any dead letter".to_owned());
         }
 
+        let confirmations = jobs.iter().filter(|job| job.needs_confirmation()).count();
+        let was_balanced = cfg!(debug_assertions) && self.state.queue.is_balanced();
         Box::pin(self.decide_all(jobs, handle, now, &mut answers)).await;
+        debug_assert!(
+            !was_balanced || self.state.queue.is_balanced(),
+            "no decision lets a record vanish from a queue, or counts it twice"
+        );
+
         self.pages.end_round(&table.pages);
         if now.clock >= self.asked_at.saturating_add(TICK) {
             self.pages = Pages::new(self.task.key.log, self.state.settings.isolation);
@@ -397,6 +418,15 @@ impl QueueLeader {
             Ok(wake) => (Ok(()), wake),
             Err(error) => (Err(error), TimestampMs::ZERO),
         };
+        debug_assert_eq!(
+            answers.done.len(),
+            confirmations,
+            "each confirmation waits for the entry of its round"
+        );
+        debug_assert!(
+            stored.is_err() || self.state.is_stored(),
+            "workers get their answers only after all decisions of the round are applied"
+        );
         answers
             .send(&stored)
             .into_iter()
@@ -435,7 +465,13 @@ impl QueueLeader {
     }
 
     /// Decides the ends of locks, and then new locks.
-    async fn decide_all(&mut self, jobs: Vec<Job>, handle: &NodeHandle, now: Now, answers: &mut Answers) {
+    async fn decide_all(
+        &mut self,
+        jobs: Vec<Job>,
+        handle: &NodeHandle,
+        now: ClockReadings,
+        answers: &mut Answers,
+    ) {
         let mut asks = Vec::with_capacity(jobs.len());
         self.state.follow_log(self.removals(handle));
         for job in jobs {
@@ -456,7 +492,7 @@ impl QueueLeader {
         }
     }
 
-    async fn decide(&mut self, job: Job, now: Now, answers: &mut Answers) {
+    async fn decide(&mut self, job: Job, now: ClockReadings, answers: &mut Answers) {
         match job {
             Job::Take(_, to) if to.is_closed() => {}
             Job::Take(ask, to) => {
@@ -478,11 +514,11 @@ impl QueueLeader {
             }
             Job::EndSession(holder, end) => self.state.end_session(holder, end, now),
             Job::Look { moves_on: true } if self.passed_to != Some(self.state.queue.progress.next) => {
-                let probe = Ask {
+                let probe = LockRequest {
                     holder: Holder::Worker(0),
                     records_max: 1,
                     bytes_max: 0,
-                    company: Company::OtherLogs,
+                    company: OtherWork::OtherLogs,
                 };
                 let has_met = self.take(probe, now).await.is_ok_and(|acquired| acquired.needs.is_some());
                 self.passed_to = has_met.then_some(self.state.queue.progress.next);
@@ -517,7 +553,7 @@ impl QueueLeader {
     /// A record whose letter cannot be written is settled without one.
     fn settle(
         &mut self,
-        Settling { offsets, action, starts, compacted }: Settling,
+        SettleJob { offsets, action, starts, compacted }: SettleJob,
     ) -> Result<Settled, BrokerError> {
         let awaits_letters = self.state.awaits_letters(&offsets);
         if awaits_letters && self.letter_error.is_none() {
@@ -538,7 +574,7 @@ impl QueueLeader {
         &mut self,
         handle: &NodeHandle,
         must_write: bool,
-        now: Now,
+        now: ClockReadings,
     ) -> Result<TimestampMs, BrokerError> {
         let Some(change) = self.state.change(must_write, now) else {
             return Ok(self.state.queue.progress.wake);
@@ -576,7 +612,7 @@ impl QueueLeader {
         Ok(before.wake)
     }
 
-    async fn acknowledge(&mut self, job: &Acknowledging, now: Now) -> Result<(), BrokerError> {
+    async fn acknowledge(&mut self, job: &AcknowledgeJob, now: ClockReadings) -> Result<(), BrokerError> {
         let lost = |offset| BrokerError::LockLost { log: self.task.key.log, offset };
         for offset in self.state.check(job.holder, &job.ranges).map_err(lost)? {
             match self.pages.find(self.task.shared.own(), offset, Access::Single).await? {
@@ -586,15 +622,19 @@ impl QueueLeader {
             }
         }
 
+        debug_assert!(
+            self.state.has_all_locks(job.holder, &job.ranges),
+            "a worker ends or renews only its own locks"
+        );
         self.state.acknowledge(&job.ranges, job.report.as_deref(), now);
         Ok(())
     }
 
     /// Locks records. A record that cannot be read is an error only if there is no other.
-    async fn take(&mut self, ask: Ask, now: Now) -> Result<AcquiredRecords, BrokerError> {
+    async fn take(&mut self, ask: LockRequest, now: ClockReadings) -> Result<AcquiredRecords, BrokerError> {
         let shared = Arc::clone(&self.task.shared);
         let queues = shared.own();
-        let mut packing = Packing::new(ask);
+        let mut packing = RecordPacker::new(ask);
         let mut failed = None;
         let reader =
             queues.context.attached()?.reader(self.task.key.log).ok_or_else(|| self.task.not_ready())?;
@@ -688,7 +728,7 @@ impl QueueLeader {
         }));
     }
 
-    fn begin_search(&mut self, now: Now) {
+    fn begin_search(&mut self, now: ClockReadings) {
         let Some(search) = self.state.delays.begin_search(&self.state.queue, now.wall) else { return };
         let task = self.task.clone();
         let number = self.number;
@@ -699,7 +739,7 @@ impl QueueLeader {
         });
     }
 
-    fn begin_read_ahead(&mut self, now: Now) {
+    fn begin_read_ahead(&mut self, now: ClockReadings) {
         let cached_max = self.task.shared.own.limits().delayed_cached.max(CACHED_MIN);
         let bytes_max = AHEAD_BYTES_MAX / cached_max * self.state.delays.capacity;
         let Some(mut pass) = self.ahead.begin(&self.state.delays, now.wall, bytes_max) else { return };
@@ -713,7 +753,7 @@ impl QueueLeader {
         });
     }
 
-    fn begin_copies(&mut self, now: Now) {
+    fn begin_copies(&mut self, now: ClockReadings) {
         let Some(wanted) = self.copies.begin(now.clock, |offset| self.state.is_deliverable(offset, now))
         else {
             return;
@@ -739,7 +779,10 @@ impl QueueLeader {
             let record = queue.records().get(offset)?;
             let RecordState::Dead(failure) = record.state else { return None };
             let report = queue.reports.get(offset).cloned();
-            Some((Dead { offset: *offset, deliveries: record.deliveries, failure, report }, record.copy))
+            Some((
+                DeadRecord { offset: *offset, deliveries: record.deliveries, failure, report },
+                record.copy,
+            ))
         };
 
         let oldest = queue.records().iter().find(|(_, record)| matches!(record.state, RecordState::Dead(_)));
@@ -823,7 +866,7 @@ async fn read_spans(
         while from < end {
             let page = queues.read_page(log, settings.isolation, from, Access::Sequential).await?;
             if page.next <= from {
-                return Err(not_ready!("offset {from} of log {log}"));
+                return Err(not_ready!("offset {from} of {log:#}"));
             }
 
             let records = page.records.iter().map(|(record, _)| record).filter(|record| record.offset < end);

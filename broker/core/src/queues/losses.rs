@@ -1,10 +1,14 @@
-//! Counts the jobs and the delayed records that stricter limits would remove from a log.
+//! Stricter retention limits may remove *jobs*, the records of a work queue, that no worker has finished, so
+//! an operator wants their number before the change. This module counts the jobs and the delayed records
+//! (jobs with a delivery time) that the new limits would remove from a log.
 //!
-//! The state of a queue shows its unfinished jobs, except the delayed ones: it stores nothing for a single one, and does not know
-//! those that it has not reached. So the leader reads the delivery times of a channel with delays, from the first record that a
-//! queue needs. A record that is young now is lost too if it reaches the new age before its delivery time.
+//! The state of a queue shows its unfinished jobs, but not the delayed records. The queue stores nothing for
+//! a single delayed record, and does not know the records that it has not reached. So in a channel with
+//! delays, the leader reads the delivery times, from the first record that a queue needs. A record that is
+//! young now also counts as lost if it reaches the new age limit before its delivery time.
 //!
-//! The reads, also those from the archive, have a deadline. The records behind it count as unexamined, never as safe.
+//! The reads, including reads from the archive in the object store, have a deadline. The records that were
+//! not read in time count as unexamined, never as safe.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +19,7 @@ use tidelog_messages::protocol::{Isolation, Losses};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_node::{LimitsInArchive, StricterLimits};
 use tidelog_state::machine::Catalogue;
-use tidelog_state::queues::{Due, Queue, QueueKey, Span};
+use tidelog_state::queues::{DueRecord, Queue, QueueKey, Span};
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
@@ -26,7 +30,7 @@ use crate::effects::Deadline;
 
 /// A log at one moment, and where new limits cut it.
 #[derive(Debug)]
-pub(crate) struct Cut {
+pub(crate) struct LogCut {
     pub(crate) log: LogId,
     pub(crate) group: GroupId,
     pub(crate) reader: LogReader,
@@ -48,11 +52,11 @@ struct Backlog {
     /// Its jobs below the cut, without the delayed records that it has passed.
     jobs: u64,
     spans: BTreeMap<Offset, Span>,
-    mark: Due,
+    mark: DueRecord,
 }
 
 impl Backlog {
-    fn of(queue: &Queue, cut: &Cut) -> Self {
+    fn of(queue: &Queue, cut: &LogCut) -> Self {
         let removed = cut.start..cut.first_kept;
         let holes = queue.records().range(removed.clone()).filter(|(_, record)| record.copy.is_none());
         let dead = queue.dead_letters.range(removed).filter(|(_, dead)| dead.copy().is_none());
@@ -66,7 +70,7 @@ impl Backlog {
     }
 
     /// Whether it has passed this delayed record, and has not taken it yet.
-    fn waits_for(&self, due: Due) -> bool {
+    fn waits_for(&self, due: DueRecord) -> bool {
         due > self.mark && span_of(&self.spans, due.1).is_some()
     }
 }
@@ -77,7 +81,7 @@ impl WorkQueues<'_> {
         self,
         handle: &NodeHandle,
         catalogue: &Catalogue,
-        mut cut: Cut,
+        mut cut: LogCut,
         deadline: Deadline,
     ) -> Option<(LogId, Losses)> {
         Box::pin(self.cut_in_archive(&mut cut, deadline)).await;
@@ -120,7 +124,7 @@ impl WorkQueues<'_> {
     }
 
     /// Moves the cut beyond the archived records that the limits no longer keep. Changes nothing if the archive does not answer.
-    async fn cut_in_archive(self, cut: &mut Cut, deadline: Deadline) {
+    async fn cut_in_archive(self, cut: &mut LogCut, deadline: Deadline) {
         let Some(limits) = cut.in_archive else { return };
         let log = cut.log;
         let offsets = cut.first_kept..cut.local_start;
@@ -136,7 +140,7 @@ impl WorkQueues<'_> {
     async fn losses_of_page(
         self,
         handle: &NodeHandle,
-        cut: &Cut,
+        cut: &LogCut,
         backlogs: &[Backlog],
         offsets: Range<Offset>,
         deadline: Deadline,
@@ -179,7 +183,7 @@ impl WorkQueues<'_> {
 }
 
 /// The queues of the active subscriptions to the log.
-fn backlogs(handle: &NodeHandle, catalogue: &Catalogue, cut: &Cut) -> Option<Vec<Backlog>> {
+fn backlogs(handle: &NodeHandle, catalogue: &Catalogue, cut: &LogCut) -> Option<Vec<Backlog>> {
     let name = &catalogue.channel_of(cut.log.generation)?.name;
     let groups = catalogue.share_groups();
     let is_active = |queue| Some(groups.owner(queue)?.1.channels.get(name)?.is_active);
@@ -206,7 +210,7 @@ async fn segment_ended(
 }
 
 /// How many of the `records`, in the order of their offsets, reach `age_ms` before their delivery time. May block on files.
-fn expiring_early(reader: &LogReader, records: &[Due], age_ms: u64) -> Option<u64> {
+fn expiring_early(reader: &LogReader, records: &[DueRecord], age_ms: u64) -> Option<u64> {
     let expiry = |offset: Offset| {
         let appended = reader.append_time_from(offset).ok()??;
         Some(TimestampMs(appended.get().saturating_add_unsigned(age_ms)))

@@ -1,14 +1,21 @@
-//! The members of share groups: Kafka clients that send heartbeats.
+//! Kafka clients join a share group with heartbeats ([KIP-932]), and tools want to list these members. This
+//! module keeps the list.
 //!
-//! There is no assignor. Each member gets all partitions of its topics, and locks decide who gets a record. So members matter
-//! only to tools, and the coordinator keeps them in memory. A new coordinator takes a member back at its next heartbeat,
-//! if that names its topics. A client that does not send them again, such as krafka, must join again. Until all have had the
-//! time for that, the coordinator does not claim to know them.
+//! There is no assignor. Each member gets all partitions of its topics, and locks decide which member gets a
+//! record. So members matter only to tools, and the *coordinator* (the node that gets their heartbeats) keeps
+//! them only in memory.
+//!
+//! A new coordinator takes a member back at its next heartbeat, if the heartbeat names the member's topics. A
+//! client that does not send its topics again, such as krafka, must join again. Until all members have had
+//! time for that, requests that need the list wait, or fail with an error that the client can retry.
+//!
+//! [KIP-932]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-932%3A+Queues+for+Kafka
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::kafka::{
     Assignment, DescribedShareMember, NamedTopicPartitions, ShareGroupHeartbeatRequest,
@@ -29,7 +36,6 @@ use crate::channels::Channels;
 use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::fairness::{Budget, Budgets, Share};
 use crate::groups::ClientInfo;
-use crate::mutex::Mutex;
 
 /// Members send a heartbeat this often.
 const HEARTBEAT_MS: i32 = 1_000;
@@ -52,7 +58,7 @@ pub(crate) struct Members {
     budget: Arc<Budget>,
 }
 
-/// A member's description without its topics, and the names of those.
+/// A member's description without its topics, and the names of these topics.
 type ListedMember = (DescribedShareMember, Arc<BTreeSet<String>>);
 
 #[derive(Debug)]
@@ -75,7 +81,8 @@ impl Members {
         Self { groups: Mutex::default(), leading: Mutex::default(), budget }
     }
 
-    /// Notes the raft groups that this node leads. Removes silent members, and the groups of other coordinators.
+    /// Notes the raft groups that this node leads. Removes silent members, and the share groups of other
+    /// coordinators.
     pub(super) fn advance(
         &self,
         handle: &NodeHandle,
@@ -104,7 +111,8 @@ impl Members {
 }
 
 impl WorkQueues<'_> {
-    /// Checks the permission, and that this node coordinates the group. Returns the raft group whose leader does that.
+    /// Checks the permission, and that this node coordinates the share group. Returns the raft group whose
+    /// leader does that.
     pub(super) fn coordinate(self, operation: Operation, name: &str) -> Result<(GroupId, Term), BrokerError> {
         self.check_group(operation, name)?;
         let handle = self.context.open()?;
@@ -113,7 +121,8 @@ impl WorkQueues<'_> {
         Ok((group, serving_term(handle, group)?))
     }
 
-    /// The members of a group that this node coordinates. Fails for a few seconds after it has taken over.
+    /// The members of a share group that this node coordinates. Fails for a few seconds after it has taken
+    /// over.
     pub(super) fn members(self, name: &str) -> Result<Vec<ListedMember>, BrokerError> {
         let (group, term) = self.coordinate(Operation::Describe, name)?;
         let all = &self.shared.members;
@@ -139,7 +148,7 @@ impl WorkQueues<'_> {
         Ok(all.groups.lock().get(name).into_iter().flatten().map(describe).collect())
     }
 
-    /// Their number. `None` unless this node coordinates the group and knows them.
+    /// The number of members. `None` unless this node coordinates the share group and knows them.
     pub(crate) fn member_count(self, name: &str) -> Option<u32> {
         u32::try_from(self.members(name).ok()?.len()).ok()
     }
@@ -160,8 +169,9 @@ impl WorkQueues<'_> {
         }
     }
 
-    /// The members of a group with their topics and partitions. Takes the memory of those from `bytes_left`, and fails if that
-    /// is too little. Also fails for a few seconds after this node has become the coordinator.
+    /// The members of a share group with their topics and partitions. Takes the memory for the answer from
+    /// `bytes_left`, and fails if that is too little. Also fails for a few seconds after this node has become
+    /// the coordinator.
     pub fn assigned_members(
         self,
         name: &str,
@@ -203,7 +213,8 @@ impl WorkQueues<'_> {
         self.context.may(Operation::Describe, ResourceKind::Channel, name)
     }
 
-    /// Adds a member to its group, keeps it there or removes it. The group subscribes to the member's topics first.
+    /// Adds a member to its share group, keeps it there or removes it. The group subscribes to the member's
+    /// topics first.
     ///
     /// Returns `None` for an unknown member that does not name its topics. It must join again.
     pub async fn heartbeat(

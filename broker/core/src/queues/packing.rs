@@ -1,13 +1,15 @@
-//! Packs the records that one request has locked in one log.
+//! A worker often locks only a few records of a large batch, and should not have to download the whole batch.
+//! So this module packs the records that one request has locked in one log into new batches.
 //!
-//! The worker gets exactly these records, each behind the header of its batch and without compression. So a small request
-//! never carries a large batch. Only a record that no response could carry in this way comes with its whole compressed batch.
+//! The worker gets exactly these records, with the header of their batch and without compression. The
+//! exception is a record that is too large for any response in this form. It comes with its whole compressed
+//! batch.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidelog_messages::protocol::Acquired;
-use tidelog_state::queues::{Holder, Unfinished};
+use tidelog_messages::protocol::AcquiredRange;
+use tidelog_state::queues::{Holder, UnfinishedRecord};
 use tidelog_wire::batch::{AnyBatch, HEADER_BYTES};
 use tidelog_wire::ids::Offset;
 use tidelog_wire::limits::FETCH_BYTES_MAX;
@@ -15,22 +17,23 @@ use tidelog_wire::records::{EncodedRecord, with_records};
 
 /// What a request may lock in one log.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ask {
+pub(super) struct LockRequest {
     pub(super) holder: Holder,
     pub(super) records_max: usize,
-    /// No record exceeds it. So with 0, the answer only tells whether there is a record.
+    /// The records never exceed this size, not even the first record. So with 0, the answer only tells
+    /// whether there is a record.
     pub(super) bytes_max: usize,
-    pub(super) company: Company,
+    pub(super) company: OtherWork,
 }
 
 /// What else the worker has, or may get with the same request. That decides which retries it can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Company {
-    /// It can take any.
+pub(super) enum OtherWork {
+    /// The worker has nothing else, so it can take any retry.
     Nothing,
-    /// It holds earlier records, so it takes none that must be alone.
+    /// It holds earlier records, so it takes no retry that must be delivered alone.
     EarlierRecords,
-    /// The request asks other logs too, so it takes none.
+    /// The request asks other logs too, so it takes no retry.
     OtherLogs,
 }
 
@@ -39,7 +42,7 @@ pub(super) enum Company {
 struct Kind {
     /// A new record must not fail with a retry.
     is_retry: bool,
-    /// The batch of a copy may overlap one of the log.
+    /// The record comes from its dead letter. The offsets of its batch may overlap a batch of the log.
     is_copy: bool,
 }
 
@@ -49,7 +52,7 @@ pub struct AcquiredRecords {
     /// Batches with these records, in order.
     pub batches: Vec<Bytes>,
     /// Their offsets, in order.
-    pub ranges: Vec<Acquired>,
+    pub ranges: Vec<AcquiredRange>,
     /// Set if a record may have killed a worker: the most jobs that should run at once with it.
     pub jobs_max: Option<u16>,
     /// The bytes that the next record needs, if not even that one has fitted.
@@ -67,21 +70,21 @@ impl AcquiredRecords {
 /// The bytes and the deliveries of records.
 type Records = BTreeMap<Offset, (Bytes, u32)>;
 
-/// [`AcquiredRecords`] that still take more.
+/// Collects locked records, and packs them into [`AcquiredRecords`].
 #[derive(Debug)]
-pub(super) struct Packing {
-    ask: Ask,
+pub(super) struct RecordPacker {
+    ask: LockRequest,
     /// By base offset.
     batches: BTreeMap<i64, (AnyBatch, Records)>,
     records: usize,
     bytes: usize,
-    /// That of its records, once it has admitted one.
+    /// The kind of its records, once it has admitted one.
     kind: Option<Kind>,
     acquired: AcquiredRecords,
 }
 
-impl Packing {
-    pub(super) fn new(ask: Ask) -> Self {
+impl RecordPacker {
+    pub(super) fn new(ask: LockRequest) -> Self {
         Self {
             ask,
             batches: BTreeMap::new(),
@@ -101,7 +104,7 @@ impl Packing {
     }
 
     pub(super) fn takes_retries(&self) -> bool {
-        self.ask.company != Company::OtherLogs && self.kind.is_none_or(|kind| kind.is_retry)
+        self.ask.company != OtherWork::OtherLogs && self.kind.is_none_or(|kind| kind.is_retry)
     }
 
     /// Whether a record may join, whose deliveries have at most `batch_max` records.
@@ -110,9 +113,9 @@ impl Packing {
         let has_place = |max| {
             self.records < usize::from(max)
                 && match self.ask.company {
-                    Company::Nothing => true,
-                    Company::EarlierRecords => max > 1,
-                    Company::OtherLogs => false,
+                    OtherWork::Nothing => true,
+                    OtherWork::EarlierRecords => max > 1,
+                    OtherWork::OtherLogs => false,
                 }
         };
         batch_max.is_none_or(has_place) && *self.kind.get_or_insert(kind) == kind
@@ -127,18 +130,31 @@ impl Packing {
         fits
     }
 
-    pub(super) fn add(&mut self, record: &EncodedRecord, batch: &AnyBatch, locked: Unfinished) {
+    pub(super) fn add(&mut self, record: &EncodedRecord, batch: &AnyBatch, locked: UnfinishedRecord) {
         let (_, records) = self.batches.entry(batch.header().base_offset).or_insert_with(|| {
             self.bytes += HEADER_BYTES;
             (batch.clone(), BTreeMap::new())
         });
         records.insert(record.offset, (record.bytes.clone(), locked.deliveries));
-        self.records = self.records + 1;
-        self.bytes = self.bytes + record.bytes.len();
+        self.records += 1;
+        self.bytes += record.bytes.len();
         self.ask.records_max = self.ask.records_max.min(locked.batch_max.map_or(usize::MAX, usize::from));
 
         let jobs_max = locked.batch_max.filter(|_| locked.is_suspect);
         self.acquired.jobs_max = self.acquired.jobs_max.into_iter().chain(jobs_max).min();
+
+        debug_assert!(
+            self.records <= self.ask.records_max,
+            "a delivery has no more records than its request and each of its records allow"
+        );
+        debug_assert!(
+            is_huge(&record.bytes) || self.bytes <= self.ask.bytes_max,
+            "a delivery has no more bytes than its request allows"
+        );
+        debug_assert!(
+            locked.batch_max != Some(1) || self.ask.company == OtherWork::Nothing,
+            "a record that must be alone goes only to a worker without other records"
+        );
     }
 
     pub(super) fn finish(self) -> AcquiredRecords {
@@ -153,7 +169,7 @@ impl Packing {
                     Some(before) if before.last.plus(1) == offset && before.deliveries == deliveries => {
                         before.last = offset;
                     }
-                    _ => acquired.ranges.push(Acquired { first: offset, last: offset, deliveries }),
+                    _ => acquired.ranges.push(AcquiredRange { first: offset, last: offset, deliveries }),
                 }
             }
         }

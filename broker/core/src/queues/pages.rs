@@ -1,8 +1,12 @@
-//! Reads the records of a queue's log: as a fetch does, so also from the archive, and without aborted records.
+//! A worker often takes a few records of a large batch, and reading the batch again for each request would be
+//! slow. So the leader of a queue keeps two *pages* of decoded records. One page is for new records, which
+//! the queue reads in order. The other page is for single earlier records, such as retries, so that these do
+//! not evict the first page.
 //!
-//! A worker often takes a few records of a large batch. So a leader keeps the last *page* that it has read at the queue's
-//! position, and the last one behind it. All kept pages of a node share one budget, and a page that finds none is read again.
-//! One round reads only a limited amount, so that acknowledgements do not wait long.
+//! A page is read as a fetch reads: also from the archive in the object store, and without aborted records if
+//! the share group reads only committed records. All kept pages of a node share one memory budget. A page for
+//! which the budget has no space is dropped, and read again when it is needed. One *round* (the requests that
+//! share one raft entry) reads only a limited amount, so that acknowledgements do not wait long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,7 +128,7 @@ impl Pages {
 
             slot.page = None;
             slot.kept = None;
-            slot.spent = slot.spent + READ_BYTES_MIN;
+            slot.spent += READ_BYTES_MIN;
 
             let reading = Box::pin(queues.read_page(self.log, self.isolation, offset, access));
             let read =
@@ -148,7 +152,7 @@ impl Pages {
             RecordLookup::Record(record, batch) => with_records(batch, &[&record.bytes]),
             RecordLookup::Nothing(_) => return Ok(None),
             RecordLookup::Later | RecordLookup::Spent => {
-                return Err(not_ready!("offset {offset} of log {log}"));
+                return Err(not_ready!("offset {offset} of {log:#}"));
             }
         };
         let record = Records::of(batch).and_then(|mut records| records.next().transpose());

@@ -1,12 +1,19 @@
-//! The leader's copy of one queue, with the decisions that no entry has yet. It does no I/O.
+//! The leader of a queue decides many requests before it writes one raft entry, and each decision must see
+//! the earlier decisions. So the leader works on a copy of the queue, the *pending state*. This module makes
+//! the decisions, and does no I/O.
 //!
-//! Every decision changes the copy at once, so the next one sees it. [`PendingState::change`] returns the difference to the last
-//! entry. If that is not applied, the leader drops the pending state, and copies the stored queue again.
+//! [`PendingState::change`] returns the difference to the last entry. If that difference is not applied, the
+//! leader drops the pending state, and copies the stored queue again.
 //!
-//! **Failures** are a release, an expired lock and a lost session. The cause may be any record of the delivery. So each failure
-//! shrinks the batches that have the record, and only a delivery that was alone can be its last one. After an expired lock or
-//! a lost session, the cause may even be a job of another request. The record is then a *suspect*, and gets one more attempt
-//! if it was none before, unless the group allows just one.
+//! **Failures.** A delivery fails by a release, an expired lock or a lost session. Any record of the delivery
+//! may be the cause, and a poison message must not take other records along when the queue gives it up as a
+//! *dead letter*. So after each failure, a record is delivered in a smaller batch. Only a delivery in which
+//! the record was alone can be its last attempt. The exception is a record that its worker rejects: the queue
+//! gives it up at once.
+//!
+//! After an expired lock or a lost session, the worker may have crashed on a record of another request. The
+//! record is then a *suspect*. If it was no suspect before, this failure cannot be its last, so it gets at
+//! least one more attempt, unless the share group allows only one attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,8 +25,9 @@ use tidelog_messages::protocol::{
     AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, Settled,
 };
 use tidelog_state::queues::{
-    CHANGED_MAX, DeadLetter, Due, Failure, FilterHistory, Holder, Letter, NEVER, Outbox, Progress, Queue,
-    QueueChange, Queues, REPORT_WEIGHT, REPORTS_MAX, RecordState, SPANS_MAX, UNFINISHED_MAX, Unfinished,
+    CHANGED_MAX, DeadLetter, DueRecord, Failure, FilterHistory, Holder, Letter, NEVER, Outbox, Progress,
+    Queue, QueueChange, Queues, REPORT_WEIGHT, REPORTS_MAX, RecordState, SPANS_MAX, UNFINISHED_MAX,
+    UnfinishedRecord,
 };
 use tidelog_wire::ids::{LogId, Offset, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::records::EncodedRecord;
@@ -31,10 +39,10 @@ use super::space::Space;
 
 /// A record that cannot be read is tried again after this time.
 const POSTPONE_MS: u64 = 1_000;
-/// A faster round may take its time from the locks that it begins.
+/// After a round that took at least this long, its new locks start again, so that workers lose no lock time.
 const SLOW_ROUND: Duration = Duration::from_millis(20);
 /// A record that nobody has got yet.
-const NEW: Unfinished = Unfinished {
+const NEW: UnfinishedRecord = UnfinishedRecord {
     state: RecordState::Waiting(TimestampMs::ZERO),
     deliveries: 0,
     failures: 0,
@@ -45,16 +53,16 @@ const NEW: Unfinished = Unfinished {
 
 /// The clocks at one moment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Now {
+pub(super) struct ClockReadings {
     /// The clock that cannot jump. It ends locks.
     pub(super) clock: Duration,
-    /// The time of the cluster, if it is known. Only this one makes a record due.
+    /// The time of the cluster, if it is known. Only this time makes a record due.
     pub(super) agreed: Option<TimestampMs>,
     /// The time for stamps, and the start of a back-off.
     pub(super) wall: TimestampMs,
 }
 
-impl Now {
+impl ClockReadings {
     pub(super) fn has_reached(self, due: TimestampMs) -> bool {
         due <= self.agreed.unwrap_or(TimestampMs::ZERO)
     }
@@ -68,7 +76,7 @@ impl Now {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     /// This waiting record. It is due.
-    Waiting(Due),
+    Waiting(DueRecord),
     /// The first offset that the queue has not reached.
     Next(Offset),
 }
@@ -95,7 +103,7 @@ pub(super) struct Removals {
     pub(super) removes_finished: bool,
 }
 
-/// See the module documentation.
+/// The leader's copy of one queue, with the decisions that no raft entry has yet.
 #[derive(Debug)]
 pub(super) struct PendingState {
     pub(super) queue: Queue,
@@ -118,19 +126,19 @@ pub(super) struct PendingState {
     /// The same ends by time.
     expiries: BTreeSet<(Duration, Offset)>,
     /// When to try the waiting records, except for those behind their key. An entry may be out of date.
-    waiting: BTreeSet<Due>,
-    /// The same for those that need a smaller batch.
-    retries: BTreeSet<Due>,
+    waiting: BTreeSet<DueRecord>,
+    /// The same for the records that need a smaller batch.
+    retries: BTreeSet<DueRecord>,
 }
 
 impl PendingState {
-    /// Begins with a stored queue. All its locks begin again. Those of sessions that do not exist here end at once, unless
-    /// their workers could then overlap with others on one key.
+    /// Begins with a stored queue. All its locks begin again. The locks of sessions that do not exist here
+    /// end at once, unless their workers could then overlap with others on one key.
     pub(super) fn of(
         queue: Queue,
         settings: ShareSettings,
         has_delays: bool,
-        now: Now,
+        now: ClockReadings,
         exists: impl Fn(Holder) -> bool,
     ) -> Self {
         let records = queue.records().clone();
@@ -169,15 +177,15 @@ impl PendingState {
         state
     }
 
-    pub(super) fn record(&self, offset: Offset) -> Option<Unfinished> {
+    pub(super) fn record(&self, offset: Offset) -> Option<UnfinishedRecord> {
         self.queue.records().get(&offset).copied()
     }
 
     /// Changes a record, or with `None` finishes it. Ends the timer of its lock.
-    fn set(&mut self, offset: Offset, record: Option<Unfinished>) {
+    fn set(&mut self, offset: Offset, record: Option<UnfinishedRecord>) {
         self.touched.insert(offset);
         self.stop_lock(offset);
-        if let Some(Unfinished { state: RecordState::Waiting(due), batch_max, .. }) =
+        if let Some(UnfinishedRecord { state: RecordState::Waiting(due), batch_max, .. }) =
             self.queue.set(offset, record)
         {
             self.index(batch_max.is_some()).remove(&(due, offset));
@@ -190,18 +198,25 @@ impl PendingState {
         to_try.into_iter().for_each(|offset| self.schedule(offset));
     }
 
-    const fn index(&mut self, of_retries: bool) -> &mut BTreeSet<Due> {
+    const fn index(&mut self, of_retries: bool) -> &mut BTreeSet<DueRecord> {
         if of_retries { &mut self.retries } else { &mut self.waiting }
     }
 
     /// Notes when to try the record, if it waits.
     pub(super) fn schedule(&mut self, offset: Offset) {
-        if let Some(Unfinished { state: RecordState::Waiting(due), batch_max, .. }) = self.record(offset) {
+        if let Some(UnfinishedRecord { state: RecordState::Waiting(due), batch_max, .. }) =
+            self.record(offset)
+        {
             self.index(batch_max.is_some()).insert((due, offset));
         }
     }
 
-    fn start_lock(&mut self, offset: Offset, now: Now) {
+    fn start_lock(&mut self, offset: Offset, now: ClockReadings) {
+        debug_assert!(
+            self.record(offset).is_some_and(|record| matches!(record.state, RecordState::Locked(_))),
+            "only a locked record gets a timer"
+        );
+
         // A worker renews at the pace of the duration that it was told. So a lower setting applies only to new locks.
         let duration = self.locks.get(&offset).map_or(Duration::ZERO, |lock| lock.1).max(self.settings.lock);
         self.stop_lock(offset);
@@ -220,7 +235,8 @@ impl PendingState {
     }
 
     /// The difference to the last entry. `None` if there is none, unless the leader `must_write` to prove that it leads.
-    pub(super) fn change(&mut self, must_write: bool, now: Now) -> Option<QueueChange> {
+    pub(super) fn change(&mut self, must_write: bool, now: ClockReadings) -> Option<QueueChange> {
+        self.assert_consistent();
         if self.queue.progress.removed > self.stored.removed {
             self.queue.progress.removed_at = Some(now.wall);
         }
@@ -229,7 +245,7 @@ impl PendingState {
         self.queue.progress.wake =
             firsts.map(|(due, _)| *due).fold(NEVER, TimestampMs::min).min(self.delays.wake(&self.queue));
 
-        let mut records: Vec<(Range<Offset>, Option<Unfinished>)> = Vec::new();
+        let mut records: Vec<(Range<Offset>, Option<UnfinishedRecord>)> = Vec::new();
         let mut reports = BTreeMap::new();
         for offset in std::mem::take(&mut self.touched) {
             let record = self.record(offset);
@@ -268,6 +284,30 @@ impl PendingState {
             reports,
             filters,
         })
+    }
+
+    /// Checks what the decisions of every round must preserve.
+    fn assert_consistent(&self) {
+        let before = &self.stored;
+        let after = &self.queue.progress;
+        debug_assert_eq!(
+            self.locks.len(),
+            self.queue.counts().locked,
+            "exactly the locked records have a timer"
+        );
+        debug_assert_eq!(self.expiries.len(), self.locks.len(), "each lock expires at exactly one time");
+        debug_assert!(after.next >= before.next, "a leader never moves its queue back");
+        debug_assert!(after.mark >= before.mark, "the mark of the delayed records never falls");
+    }
+
+    /// Whether the last applied entry has all decisions.
+    pub(super) fn is_stored(&self) -> bool {
+        self.touched.is_empty()
+            && self.touched_letters.is_empty()
+            && self.delays.touched.is_empty()
+            && self.new_outbox.is_none()
+            && self.queue.progress == self.stored
+            && self.queue.filters == self.stored_filters
     }
 
     /// The last difference was applied. Returns the progress before it.
@@ -320,12 +360,20 @@ impl PendingState {
         Ok(doubtful)
     }
 
+    /// Whether `holder` has all locks that `acknowledgements` would end or renew.
+    pub(super) fn has_all_locks(&self, holder: Holder, acknowledgements: &[Acknowledgement]) -> bool {
+        let mut locks = acknowledgements.iter().flat_map(|one| self.locks.range(one.first..=one.last));
+        locks.all(|(offset, _)| {
+            self.record(*offset).is_some_and(|record| record.state == RecordState::Locked(holder))
+        })
+    }
+
     /// Carries out acknowledgements that have passed [`PendingState::check`].
     pub(super) fn acknowledge(
         &mut self,
         acknowledgements: &[Acknowledgement],
         report: Option<&FailureReport>,
-        now: Now,
+        now: ClockReadings,
     ) {
         let locked = |one: &Acknowledgement| {
             let kind = one.kind;
@@ -357,18 +405,21 @@ impl PendingState {
         self.set(offset, None);
     }
 
-    fn hand_back(&mut self, offset: Offset, record: Unfinished) {
-        self.set(offset, Some(Unfinished { state: NEW.state, ..record }));
+    fn hand_back(&mut self, offset: Offset, record: UnfinishedRecord) {
+        debug_assert!(matches!(record.state, RecordState::Locked(_)), "only a locked record is handed back");
+        self.set(offset, Some(UnfinishedRecord { state: NEW.state, ..record }));
     }
 
     fn fail(
         &mut self,
         offset: Offset,
-        record: Unfinished,
+        record: UnfinishedRecord,
         failure: Failure,
         delay_ms: Option<u32>,
-        now: Now,
+        now: ClockReadings,
     ) {
+        debug_assert!(matches!(record.state, RecordState::Locked(_)), "only a delivered record can fail");
+
         let failures = record.failures.saturating_add(1);
         let max = self.settings.failures_max;
         let is_silent = matches!(failure, Failure::Expired | Failure::SessionEnded);
@@ -380,11 +431,14 @@ impl PendingState {
             RecordState::Waiting(now.after(delay_ms.min(BACKOFF_MS_MAX)))
         };
         let batch_max = self.settings.batch_max(failures).filter(|_| !matches!(state, RecordState::Dead(_)));
-        self.set(offset, Some(Unfinished { state, failures, is_suspect: is_silent, batch_max, ..record }));
+        self.set(
+            offset,
+            Some(UnfinishedRecord { state, failures, is_suspect: is_silent, batch_max, ..record }),
+        );
     }
 
     /// Lets the locks of a slow round, which has `begun` earlier, begin `now`. Their workers get them only now.
-    pub(super) fn extend_new_locks(&mut self, begun: Now, now: Now) {
+    pub(super) fn extend_new_locks(&mut self, begun: ClockReadings, now: ClockReadings) {
         if now.clock >= begun.clock.saturating_add(SLOW_ROUND) {
             let end = begun.clock.saturating_add(self.settings.lock);
             let new: Vec<_> =
@@ -399,7 +453,7 @@ impl PendingState {
     }
 
     /// Ends the locks whose time is over.
-    pub(super) fn expire(&mut self, now: Now) {
+    pub(super) fn expire(&mut self, now: ClockReadings) {
         while self.next_expiry().is_some_and(|end| end <= now.clock) {
             let offset = self.expiries.pop_first().map(|(_, offset)| offset);
             if let Some((offset, record)) = offset
@@ -412,7 +466,7 @@ impl PendingState {
     }
 
     /// Ends all locks of `holder`.
-    pub(super) fn end_session(&mut self, holder: Holder, end: SessionEnd, now: Now) {
+    pub(super) fn end_session(&mut self, holder: Holder, end: SessionEnd, now: ClockReadings) {
         let locked = self.locks.keys().filter_map(|offset| Some((*offset, self.record(*offset)?)));
         let own: Vec<_> = locked.filter(|(_, record)| record.state == RecordState::Locked(holder)).collect();
         for (offset, record) in own {
@@ -433,8 +487,8 @@ impl PendingState {
     }
 
     /// Whether a record waits for nothing but a worker: neither for its time, nor for its key.
-    pub(super) fn is_deliverable(&self, offset: Offset, now: Now) -> bool {
-        let Some(Unfinished { state: RecordState::Waiting(due), .. }) = self.record(offset) else {
+    pub(super) fn is_deliverable(&self, offset: Offset, now: ClockReadings) -> bool {
+        let Some(UnfinishedRecord { state: RecordState::Waiting(due), .. }) = self.record(offset) else {
             return false;
         };
         now.has_reached(due)
@@ -442,7 +496,7 @@ impl PendingState {
     }
 
     /// Where the next record is, in a log that is visible up to `end`. Retries come first, then delayed records.
-    pub(super) fn source(&mut self, now: Now, end: Offset, takes_retries: bool) -> Option<Source> {
+    pub(super) fn source(&mut self, now: ClockReadings, end: Offset, takes_retries: bool) -> Option<Source> {
         let fits_entry = self.touched.len() < CHANGED_MAX && self.delays.touched.len() + 4 < SPANS_MAX;
         if !fits_entry || self.queue.counts().locked >= self.settings.locks_max {
             return None;
@@ -464,10 +518,10 @@ impl PendingState {
         (next < end && self.queue.can_apply(self.settings.filter.as_ref())).then_some(Source::Next(next))
     }
 
-    fn first_due(&mut self, of_retries: bool, now: Now) -> Option<Due> {
+    fn first_due(&mut self, of_retries: bool, now: ClockReadings) -> Option<DueRecord> {
         loop {
             let first = self.index(of_retries).first().copied().filter(|(due, _)| now.has_reached(*due))?;
-            let is_current = |record: Unfinished| {
+            let is_current = |record: UnfinishedRecord| {
                 record.batch_max.is_some() == of_retries
                     && matches!(record.state, RecordState::Waiting(due) if now.has_reached(due))
             };
@@ -485,7 +539,7 @@ impl PendingState {
     }
 
     /// Whether the `record` of `source` may be delivered now. If not, the queue moves on.
-    pub(super) fn offer(&mut self, source: Source, record: &EncodedRecord, now: Now) -> bool {
+    pub(super) fn offer(&mut self, source: Source, record: &EncodedRecord, now: ClockReadings) -> bool {
         let EncodedRecord { offset, key_hash, deliver_at, .. } = *record;
         let is_new = matches!(source, Source::Next(_));
         if is_new && self.queue.apply_filter(self.settings.filter.as_ref(), record) {
@@ -505,7 +559,7 @@ impl PendingState {
         let early = early.filter(|_| !seeded!(FollowClockJump));
         if let Some(time) = early {
             self.admit(source, record);
-            self.set(offset, Some(Unfinished { state: RecordState::Waiting(time), ..NEW }));
+            self.set(offset, Some(UnfinishedRecord { state: RecordState::Waiting(time), ..NEW }));
             return false;
         }
         if !self.keys.as_ref().is_some_and(|keys| keys.blocks(offset, key_hash)) {
@@ -521,7 +575,7 @@ impl PendingState {
     }
 
     /// Makes the record of `source` a waiting one, if it is new. Returns its entry in the index.
-    fn admit(&mut self, source: Source, record: &EncodedRecord) -> Due {
+    fn admit(&mut self, source: Source, record: &EncodedRecord) -> DueRecord {
         self.keys.iter_mut().for_each(|keys| _ = keys.note(record.offset, record.key_hash));
         let Source::Waiting(due) = source else {
             self.queue.progress.next = record.offset.plus(1);
@@ -531,11 +585,47 @@ impl PendingState {
         due
     }
 
+    /// Checks the promises of a queue about each record that a worker gets.
+    fn assert_may_deliver(&self, record: &EncodedRecord, now: ClockReadings) {
+        let known = self.record(record.offset);
+        debug_assert!(
+            known.is_none_or(|known| matches!(known.state, RecordState::Waiting(_))),
+            "a locked or dead record is not delivered"
+        );
+        debug_assert!(
+            known.is_some() || !self.is_delayed(record),
+            "a delayed record is delivered only after the mark has reached it"
+        );
+        debug_assert!(
+            known.is_some() || !self.has_delays || record.deliver_at.is_none_or(|time| now.has_reached(time)),
+            "a new record is not delivered before its time"
+        );
+        debug_assert!(
+            self.keys.as_ref().is_none_or(|keys| keys.unread.is_empty()),
+            "a leader knows the keys of all unfinished records before it delivers a record"
+        );
+        debug_assert!(
+            self.keys.as_ref().is_none_or(|keys| !keys.blocks(record.offset, record.key_hash)),
+            "a record waits while an earlier record with its key is unfinished"
+        );
+        debug_assert!(
+            self.queue.counts().locked < self.settings.locks_max,
+            "a queue stays within its limit of locks"
+        );
+    }
+
     /// Locks a record that [`PendingState::offer`] has allowed. Returns its new state.
-    pub(super) fn lock(&mut self, record: &EncodedRecord, holder: Holder, now: Now) -> Unfinished {
+    pub(super) fn lock(
+        &mut self,
+        record: &EncodedRecord,
+        holder: Holder,
+        now: ClockReadings,
+    ) -> UnfinishedRecord {
+        self.assert_may_deliver(record, now);
+
         let offset = record.offset;
         let before = self.record(record.offset).unwrap_or(NEW);
-        let locked = Unfinished {
+        let locked = UnfinishedRecord {
             state: RecordState::Locked(holder),
             deliveries: before.deliveries.saturating_add(1),
             batch_max: self.batch_max(offset),
@@ -564,7 +654,7 @@ impl PendingState {
         let gap = end.get().saturating_sub(progress.next.get());
         let lost = progress.lost_to(goal).get().saturating_sub(progress.next.get()).min(gap);
         let lost = if seeded!(SkipCompactedJobs) { 0 } else { lost };
-        progress.removed = progress.removed + lost;
+        progress.removed += lost;
         progress.skipped = progress.skipped + gap - lost;
         progress.next = progress.next.max(end);
     }
@@ -577,7 +667,7 @@ impl PendingState {
     }
 
     /// Tries a waiting record again later, because it cannot be read now.
-    pub(super) fn postpone(&mut self, due: Due, now: Now) {
+    pub(super) fn postpone(&mut self, due: DueRecord, now: ClockReadings) {
         let is_retry = self.record(due.1).is_some_and(|record| record.batch_max.is_some());
         self.index(is_retry).remove(&due);
         self.index(is_retry).insert((now.after(POSTPONE_MS), due.1));
@@ -626,7 +716,7 @@ impl PendingState {
 
     /// Finishes a dead record, which has this `letter`, and remembers it.
     pub(super) fn give_up(&mut self, offset: Offset, letter: Option<Letter>, has_copy: bool) {
-        let Some(Unfinished { state: RecordState::Dead(failure), deliveries, copy, .. }) =
+        let Some(UnfinishedRecord { state: RecordState::Dead(failure), deliveries, copy, .. }) =
             self.record(offset)
         else {
             return;
@@ -663,8 +753,9 @@ impl PendingState {
         }
     }
 
-    /// Points its letters to the `copies` of their logs. Behind the end of a copy, other letters get the offsets. Before its
-    /// first offset, a lost letter would pass for an expired one, and keep no record.
+    /// Points the queue to the restored `copies` of its dead-letter logs, but only for the offsets that each
+    /// copy has. Behind the end of a copy, other letters get the offsets. Before its first offset, a lost
+    /// letter would pass for an expired one, and keep no record.
     pub(super) fn relink(&mut self, copies: &BTreeMap<LogId, (LogId, Range<Offset>)>) {
         let moved = |(log, at): Letter| {
             copies.get(&log).filter(|(_, offsets)| offsets.contains(&at)).map(|(copy, _)| (*copy, at))
@@ -676,7 +767,7 @@ impl PendingState {
         }
         for (offset, record) in self.queue.records().clone() {
             let Some(letter) = record.copy.and_then(moved) else { continue };
-            self.queue.set(offset, Some(Unfinished { copy: Some(letter), ..record }));
+            self.queue.set(offset, Some(UnfinishedRecord { copy: Some(letter), ..record }));
             self.touched.insert(offset);
         }
     }
@@ -737,7 +828,7 @@ impl PendingState {
                 DeadLetterAction::Retry if is_gone => self.finish(offset, |progress| &mut progress.removed),
                 DeadLetterAction::Retry => {
                     self.keys.iter_mut().for_each(|keys| _ = keys.unread.insert(offset));
-                    self.set(offset, Some(Unfinished { copy, ..NEW }));
+                    self.set(offset, Some(UnfinishedRecord { copy, ..NEW }));
                 }
             }
 
@@ -758,7 +849,7 @@ mod tests {
     /// anything count the tombstones that a later step removed below the same offset.
     #[test]
     fn a_gap_counts_as_removed_only_if_compaction_has_moved_since_the_queue_was_opened() {
-        let now = Now { clock: Duration::ZERO, agreed: None, wall: TimestampMs::ZERO };
+        let now = ClockReadings { clock: Duration::ZERO, agreed: None, wall: TimestampMs::ZERO };
         let goal = |(keys, tombstones)| CompactionGoal { keys: Offset(keys), tombstones: Offset(tombstones) };
         for (at_opening, removed) in [((0, 0), 90), ((90, 0), 90), ((90, 90), 0)] {
             let mut queue = Queue::at(Offset::ZERO, TimestampMs::ZERO);
@@ -775,7 +866,11 @@ mod tests {
     /// time below that mark for due.
     #[test]
     fn a_record_below_a_mark_in_the_future_waits_for_its_time() {
-        let at = |ms| Now { clock: Duration::ZERO, agreed: Some(TimestampMs(ms)), wall: TimestampMs(ms) };
+        let at = |ms| ClockReadings {
+            clock: Duration::ZERO,
+            agreed: Some(TimestampMs(ms)),
+            wall: TimestampMs(ms),
+        };
         let offset = Offset(1);
         let due = TimestampMs(500);
         let mut queue = Queue::at(offset, TimestampMs::ZERO);

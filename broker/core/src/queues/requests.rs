@@ -1,6 +1,7 @@
-//! The entry for requests about work queues, and the requests that the leader of one log answers.
+//! Each request about a work queue must pass a permission check, and find its queue. This module has these
+//! common steps, and the requests that the leader of one log answers.
 //!
-//! Work needs the permission to read both the group and the channel, as in Kafka.
+//! A worker needs the permission to read both the share group and the channel, as in Kafka.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,12 +21,12 @@ use tidelog_wire::ids::{GroupId, LogId, QueueId};
 use tidelog_wire::lengths::wide;
 use tokio::sync::oneshot;
 
-use super::jobs::{Acknowledging, Answering, Job};
+use super::jobs::{AcknowledgeJob, AnswerSender, Job};
 use super::letters::reports;
 use super::settings::ShareSettings;
 use super::workers::Worker;
 use super::{QueueLocation, WorkQueues};
-use crate::effects::Later;
+use crate::effects::BoxedFuture;
 use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::place;
 
@@ -33,7 +34,7 @@ use crate::place;
 #[derive(Debug)]
 pub struct PendingAcknowledgements<'a> {
     queues: WorkQueues<'a>,
-    pub(super) waiting: BTreeMap<QueueKey, (GroupId, Acknowledging)>,
+    pub(super) waiting: BTreeMap<QueueKey, (GroupId, AcknowledgeJob)>,
 }
 
 impl PendingAcknowledgements<'_> {
@@ -82,7 +83,7 @@ impl<'a> WorkQueues<'a> {
         log: LogId,
         ranges: Vec<Acknowledgement>,
         report: Option<FailureReport>,
-    ) -> Later<Result<(), BrokerError>> {
+    ) -> BoxedFuture<Result<(), BrokerError>> {
         let mut pending = self.pending();
         let result = self.acknowledge_with_take(group, worker, log, ranges, &mut pending);
         let report = report
@@ -100,7 +101,7 @@ impl<'a> WorkQueues<'a> {
         log: LogId,
         mut ranges: Vec<Acknowledgement>,
         pending: &mut PendingAcknowledgements<'_>,
-    ) -> Later<Result<(), BrokerError>> {
+    ) -> BoxedFuture<Result<(), BrokerError>> {
         ranges.sort_unstable_by_key(|one| one.first);
         match self.locate(group, log).and_then(|found| check_ranges(&ranges).map(|()| found)) {
             Ok(QueueLocation { key, group: stored_by }) => {
@@ -109,7 +110,7 @@ impl<'a> WorkQueues<'a> {
                 }
 
                 let (to, answer) = oneshot::channel();
-                let job = Acknowledging { holder: worker.holder, ranges, report: None, to };
+                let job = AcknowledgeJob { holder: worker.holder, ranges, report: None, to };
                 if let Some((_, earlier)) = pending.waiting.insert(key, (stored_by, job)) {
                     self.send_job(key, stored_by, Job::Acknowledge(earlier));
                 }
@@ -122,7 +123,7 @@ impl<'a> WorkQueues<'a> {
         }
     }
 
-    /// Checks the name of a group, and whether the client may do this with the group.
+    /// Checks the name of a share group, and whether the client may do this with the group.
     pub(super) fn check_group(self, operation: Operation, name: &str) -> Result<(), BrokerError> {
         if name.is_empty() || name.len() > TEXT_BYTES_MAX {
             let reason =
@@ -148,14 +149,15 @@ impl<'a> WorkQueues<'a> {
     pub(super) fn ask<T: Send + 'static>(
         self,
         QueueLocation { key, group }: QueueLocation,
-        job: impl FnOnce(Answering<T>) -> Job,
-    ) -> Later<Result<T, BrokerError>> {
+        job: impl FnOnce(AnswerSender<T>) -> Job,
+    ) -> BoxedFuture<Result<T, BrokerError>> {
         let (to, answer) = oneshot::channel();
         self.send_job(key, group, job(to));
         answered(answer, group)
     }
 
-    /// Returns `error`. A missing subscription stays one only if a majority confirms it, because this node may lag.
+    /// Returns `error`. Reports a missing subscription only if a majority confirms it, because this node may
+    /// lag.
     pub(super) async fn confirmed(self, error: BrokerError) -> BrokerError {
         let BrokerError::NotSubscribed { group, channel } = &error else { return error };
         let is_missing = |catalogue: Arc<Catalogue>| active(&catalogue, group, channel).is_none();
@@ -171,12 +173,12 @@ impl<'a> WorkQueues<'a> {
 fn answered<T: Send + 'static>(
     answer: oneshot::Receiver<Result<T, BrokerError>>,
     group: GroupId,
-) -> Later<Result<T, BrokerError>> {
+) -> BoxedFuture<Result<T, BrokerError>> {
     // The task has ended with the node, perhaps during its entry.
     Box::pin(async move { answer.await.unwrap_or(Err(ProposeError::MayHaveCommitted { group }.into())) })
 }
 
-/// The settings of a group, or the defaults if there is none.
+/// The settings of a share group, or the defaults if there is none.
 pub(super) fn settings_of(catalogue: &Catalogue, group: &str) -> ShareSettings {
     ShareSettings::of(catalogue.share_groups().get(group).map_or(&[].into(), |group| &group.settings))
 }

@@ -1,6 +1,9 @@
-//! The settings of a share group. Names and values are Kafka's, except for `share.order`, [`FILTER`] and [`PRINCIPAL`].
+//! Share groups differ in how long locks last, how often a record is tried, and more. This module defines
+//! their settings. Names and values are Kafka's, except for `share.order`, [`FILTER`] and [`PRINCIPAL`].
 //!
-//! The catalogue stores the texts that somebody has set. One table checks them, describes them and gives them their effect.
+//! The catalogue (the cluster's replicated metadata) stores the values that were set, as text. One table
+//! checks them, describes them and gives them their effect. The last five settings of the table are accepted
+//! for Kafka's tools, and have no effect.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -24,7 +27,7 @@ const RETRY_BATCH_MAX: u16 = 64;
 /// Longest back-off, and longest delay of a release: 7 days.
 pub(super) const BACKOFF_MS_MAX: u64 = 7 * 24 * 3_600_000;
 
-/// The settings of one group, with their defaults.
+/// The settings of one share group, with their defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ShareSettings {
     pub(super) start: Start,
@@ -126,7 +129,7 @@ impl ShareSettings {
         filter: None,
     };
 
-    /// The settings of a group that stores these values.
+    /// The settings of a share group that stores these values.
     pub(super) fn of(stored: &BTreeMap<String, String>) -> Self {
         let mut settings = Self::DEFAULT;
         for (name, value) in stored {
@@ -177,7 +180,7 @@ pub(super) fn check(name: &str, value: Option<&str>) -> Result<(), BrokerError> 
     }
 }
 
-/// All settings of a group that stores these values, by name.
+/// All settings of a share group that stores these values, by name.
 pub(super) fn describe(stored: &BTreeMap<String, String>) -> Vec<SettingInfo> {
     let info = |(place, row): (usize, &Row)| SettingInfo {
         name: row.name.to_owned(),
@@ -235,7 +238,7 @@ fn iso_duration_ms(text: &str) -> Option<i64> {
         let mut ms = 0;
         for (unit, factor) in units {
             if let Some((count, after)) = rest.split_once(*unit) {
-                ms = ms + i64::from(count.parse::<u32>().ok()?) * factor;
+                ms += i64::from(count.parse::<u32>().ok()?) * factor;
                 rest = after;
             }
         }

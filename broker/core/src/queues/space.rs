@@ -1,7 +1,8 @@
-//! How much a queue may store. All queues of a raft group share one limit.
+//! All queues of a raft group share one limit for their state, and one tenant must not stop the queues of
+//! another tenant. So a tenant may use half of what the other tenants leave.
 //!
-//! A tenant may use half of what the others leave, so no tenant stops the queues of another. A queue's tenant is the principal
-//! that has subscribed it. If that was an administrator, its share group is a tenant of its own.
+//! The *tenant* of a queue is the principal (the identity of a client) that has subscribed the share group to
+//! the channel. If that principal was an administrator, the share group is a tenant of its own.
 
 use tidelog_state::command::Owner;
 use tidelog_state::queues::{DEAD_LETTERS_MAX, QUEUE_WEIGHT_MAX, Queue, Queues, UNFINISHED_MAX, Weight};

@@ -1,4 +1,5 @@
-//! What operators see of the queues that this node leads.
+//! Operators need to see how many records of a queue are ready, locked by a worker or given up, and why a
+//! queue is stuck. This module describes the queues that this node leads, from their applied state.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use super::WorkQueues;
 use super::requests::tenant_of;
 use super::settings::ShareSettings;
 use super::space::Space;
-use super::table::Running;
+use super::table::TaskHandle;
 use crate::records::committed::visible_to;
 
 /// A queue, with what monitoring needs beside its description.
@@ -26,15 +27,15 @@ pub(crate) struct QueueState {
     pub(crate) next: Offset,
     /// So many of the ready offsets wait for the end of an open transaction.
     pub(crate) held_back: u64,
-    /// Most locks that its group allows.
+    /// Most locks that its share group allows.
     pub(crate) locks_max: u64,
     /// Whether `retention.finished` waits for one of its dead letters.
     pub(crate) holds_retention: bool,
 }
 
 impl WorkQueues<'_> {
-    /// The applied state of a queue, without its oldest record and the channels of its letters. `None` if its log is not open
-    /// here, or if this node does not know its group.
+    /// The applied state of a queue, without its oldest record and the channels of its letters. `None` if its
+    /// log is not open here, or if this node does not know its share group.
     pub(crate) fn queue_state(
         self,
         handle: &NodeHandle,
@@ -47,7 +48,7 @@ impl WorkQueues<'_> {
         let visible_end = reader.seeing(visible_to(settings.isolation)).end();
         let end = reader.end();
         let log_start = handle.log_start(key.log)?;
-        let of_task = |running: &Running| (running.last_error.clone(), running.unclaimed);
+        let of_task = |running: &TaskHandle| (running.last_error.clone(), running.unclaimed);
         let (last_error, unclaimed) =
             self.shared.table.running.lock().get(&key).map(of_task).unwrap_or_default();
         let alone = self.context.limits().unfinished_records;
@@ -144,7 +145,8 @@ fn reached_limit(queue: &Queue, settings: &ShareSettings, max: usize, alone: usi
     })
 }
 
-/// The channels with letters of a queue. A group may have had other dead-letter channels before its current one.
+/// The channels with letters of a queue. A share group may have had other dead-letter channels before its
+/// current one.
 fn letter_channels(queue: &Queue) -> Vec<Generation> {
     let of_dead = queue.dead_letters.values().filter_map(|dead| dead.letter);
     let of_retried = queue.records().values().filter_map(|record| record.copy);

@@ -1,7 +1,11 @@
-//! Opens the queues of a share group, and takes a coordinator's other steps to the leaders of the logs.
+//! A share group needs a queue in every log of a channel, and these logs have different leaders. The share
+//! group's *coordinator*, the node that answers its requests, asks these leaders to open the queues. This
+//! module has both sides of that. It also has the leader's side of describing, resetting and restoring a
+//! queue.
 //!
-//! A subscription becomes active only after every log of its channel has a queue. Each step can be repeated, so the next
-//! request completes what a failed one has left.
+//! A subscription becomes active only after every log of its channel has a queue, except for logs whose raft
+//! group has lost all replicas. Only then may workers lock records. Each step can be repeated, so the next
+//! request completes what a failed request has left undone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +23,7 @@ use tidelog_state::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand, Owner};
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::Outcome;
 use tidelog_state::queues::{
-    Opening, Progress, Queue, QueueChange, QueueCommand, QueueKey, QueueRefusal, ShareChange, goal_sum,
+    Progress, Queue, QueueChange, QueueCommand, QueueKey, QueueOpening, QueueRefusal, ShareChange, goal_sum,
 };
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, Offset, QueueId, TimestampMs};
@@ -33,11 +37,11 @@ use crate::fairness::Share;
 use crate::place::{self, read_barrier};
 
 impl WorkQueues<'_> {
-    /// Gives the group a queue for each log of the name `channel`, now and later, unless it has them.
+    /// Gives the share group a queue for each log of the name `channel`, now and later, unless it has them.
     ///
-    /// Without `starts`, the queues of existing logs begin where the group's settings say. With them, the logs that they
-    /// do not name begin at their first record. So do all logs with `retention.finished`, which would remove what a queue
-    /// has skipped.
+    /// Without `starts`, the queues of existing logs begin where the share group's settings say. With them,
+    /// the logs that they do not name begin at their first record. So do all logs with `retention.finished`,
+    /// which would remove what a queue has skipped.
     pub async fn subscribe(
         self,
         group: &str,
@@ -116,7 +120,8 @@ impl WorkQueues<'_> {
         self.activate(group, channel, queue).await
     }
 
-    /// The last step of a subscription. An unknown outcome gets a record too, because the retry may find nothing left to do.
+    /// The last step of a subscription. An unknown outcome gets an audit event too, because the retry may
+    /// find nothing left to do.
     async fn activate(self, group: &str, channel: &str, queue: QueueId) -> Result<(), BrokerError> {
         let changed = self.change(group, ShareChange::Activate { channel: channel.to_owned(), queue }).await;
         let verb = match &changed {
@@ -133,11 +138,12 @@ impl WorkQueues<'_> {
         match self.shared.own().consumer_groups().describe(group).await {
             Ok(None) => Ok(()),
             Ok(Some(_)) => Err(BrokerError::ConsumerGroupExists { name: group.to_owned() }),
-            Err(_) => Err(not_ready!("the coordinator of group {}", quoted(group))),
+            Err(_) => Err(not_ready!("the coordinator of share group {}", quoted(group))),
         }
     }
 
-    /// Checks that the client has a share for the group, if that is new. Keep the result until it is stored.
+    /// Checks that the client has a share for the share group, if that is new. Keep the result until it is
+    /// stored.
     pub(super) fn admit_group(self, catalogue: &Catalogue, name: &str) -> Result<Option<Share>, BrokerError> {
         let all = catalogue.share_groups();
         let budget = &self.shared.table.groups;
@@ -187,7 +193,7 @@ impl WorkQueues<'_> {
         Ok(self.context.open()?.catalogue())
     }
 
-    /// Changes a group in the catalogue, and returns that with the change.
+    /// Changes a share group in the catalogue, and returns the catalogue with the change.
     pub(super) async fn change(
         self,
         group: &str,
@@ -258,12 +264,12 @@ impl WorkQueues<'_> {
         for (log, start) in wanted {
             if place::current_group(handle, &catalogue, log)? != stored_by {
                 if place::group_since(handle, stored_by, log) != stored_by {
-                    return Err(not_ready!("log {log}, which has moved to another raft group,"));
+                    return Err(not_ready!("{log:#}, which has moved to another raft group,"));
                 }
-                return Err(invalid_request!("group {stored_by} does not have log {log}"));
+                return Err(invalid_request!("raft group {stored_by} does not have {log:#}"));
             }
 
-            let not_open = || not_ready!("log {log}");
+            let not_open = || not_ready!("{log:#}");
             let first = handle.log_start(log).ok_or_else(not_open)?;
             let unseen = match start {
                 QueueStart::Position(at) => first..self.records().offset_at(log, at, true).await?,
@@ -282,7 +288,7 @@ impl WorkQueues<'_> {
             }
 
             let reached = reached(&handle.reader(log).ok_or_else(not_open)?, goal);
-            starts.push((log, Opening { unseen, goal_sum: goal_sum(reached) }));
+            starts.push((log, QueueOpening { unseen, goal_sum: goal_sum(reached) }));
         }
 
         if only_checks {
@@ -360,12 +366,10 @@ fn check_reset(queue: &Queue, log: LogId, start: Offset, intact_from: Offset) ->
     let has_retried = queue.records().range(..intact_from).any(|(_, record)| record.copy.is_some());
     let first_dead = queue.dead_letters.range(start..).next().map(|(offset, _)| *offset);
     let reason = if has_retried {
-        format!(
-            "a reset would drop retried records that log {log} may no longer have: let workers finish them"
-        )
+        format!("a reset would drop retried records that {log:#} may no longer have: let workers finish them")
     } else if first_dead.is_some_and(|offset| offset < intact_from) {
         format!(
-            "a reset would drop dead letters below offset {intact_from}, up to which log {log} is compacted: retry or \
+            "a reset would drop dead letters below offset {intact_from}, up to which {log:#} is compacted: retry or \
              discard them first"
         )
     } else {
@@ -374,7 +378,7 @@ fn check_reset(queue: &Queue, log: LogId, start: Offset, intact_from: Offset) ->
     Err(BrokerError::InvalidRequest { reason })
 }
 
-/// Checks that a group with these settings can subscribe to the name `channel`.
+/// Checks that a share group with these settings can subscribe to the name `channel`.
 pub(super) fn check_channel(
     catalogue: &Catalogue,
     settings: &ShareSettings,

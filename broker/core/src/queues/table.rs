@@ -1,9 +1,12 @@
-//! What the queues of one node share in memory: their tasks, the sessions that hold locks, and the budgets.
+//! A request must find the task of its queue, and all queues of a node must stay within common limits. So the
+//! node has one table in memory with the running task of each queue, the sessions of Kafka clients that may
+//! hold locks, and the limits for memory and background reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_messages::protocol::StuckCause;
 use tidelog_state::command::Owner;
 use tidelog_state::queues::{Holder, QueueKey, SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX};
@@ -16,7 +19,6 @@ use super::jobs::Job;
 use super::pages::KEPT_BYTES_MAX;
 use super::workers::reservations::Member;
 use crate::fairness::{Budget, Budgets};
-use crate::mutex::Mutex;
 
 /// Searches for delayed records that run at once on the node's disk, and as many in the archive.
 const SEARCHES_MAX: usize = 2;
@@ -31,7 +33,7 @@ const EVENT_PAUSE: Duration = Duration::from_secs(600);
 
 /// The task of one queue.
 #[derive(Debug)]
-pub(super) struct Running {
+pub(super) struct TaskHandle {
     pub(super) inbox: mpsc::Sender<Job>,
     /// Why it cannot read its log or write its dead letters.
     pub(super) last_error: Option<(StuckCause, String)>,
@@ -41,9 +43,9 @@ pub(super) struct Running {
 
 #[derive(Debug)]
 pub(crate) struct QueueTable {
-    pub(super) running: Mutex<BTreeMap<QueueKey, Running>>,
+    pub(super) running: Mutex<BTreeMap<QueueKey, TaskHandle>>,
     pub(super) sessions: Mutex<BTreeSet<Holder>>,
-    /// Those with a session here, or with a reservation of another node. By group and id.
+    /// The members with a session here, or with a reservation of another node. By share group and id.
     members: Mutex<BTreeMap<(String, String), Arc<Member>>>,
     /// Wakes the waiting requests of a share group, by its name.
     watchers: Mutex<BTreeMap<String, watch::Sender<()>>>,
@@ -114,7 +116,8 @@ impl QueueTable {
         self.watchers.lock().get(group).into_iter().for_each(|watched| watched.send_replace(()));
     }
 
-    /// Forgets the groups without waiting requests, the members that have left, and the channels without waiting letters.
+    /// Forgets the share groups without waiting requests, the members that have left, and the channels
+    /// without waiting letters.
     pub(super) fn prune(&self, now: Duration) {
         let is_known = |member: &Arc<Member>| Arc::strong_count(member) > 1 || member.is_reserved(now);
         self.members.lock().retain(|_, member| is_known(member));
@@ -139,7 +142,8 @@ impl QueueTable {
         !events.contains_key(&queue) && events.insert(queue, now).is_none()
     }
 
-    /// Waits for a turn to build and send a batch of dead letters. A `target` that takes none keeps only one turn.
+    /// Waits for a turn to build and send a batch of dead letters. Each `target` has one turn, so a target
+    /// that accepts no batch does not block the others.
     pub(super) async fn letter_turn(
         &self,
         target: Generation,

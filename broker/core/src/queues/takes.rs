@@ -1,15 +1,20 @@
-//! A worker's request for records from several logs.
+//! A worker asks for records from many logs, and most of these logs may have no work. Asking the task of
+//! every queue would be wasteful. So such a request, a *take*, works in three steps:
 //!
-//! 1. The stored queues show which logs may have work, and how much. That needs no task and no entry.
-//! 2. The request divides its limits among those logs, beginning with a random one, and asks their tasks at the same time.
-//! 3. If none has a record, it waits: for an append, for a record that becomes due, or for a task's sign that a lock has
-//!    ended. A log that has disappointed it is asked again only after a change, or after a pause.
+//! 1. The stored queues show which logs may have work, and how much. That needs no task and no raft entry.
+//! 2. The request divides its limits among these logs, beginning with a random log, and asks their tasks at
+//!    the same time.
+//! 3. If no log has a record, the request waits: for an append, for a record that becomes due, or for a
+//!    task's signal that a lock has ended. If a log seemed to have work but delivered nothing, the request
+//!    asks it again only after a change or a pause.
 //!
-//! Records that have failed come in smaller batches, from one log. A session gets a record that must be alone only while it
-//! holds no other one, and then gets no other. [Reservations](super::workers::reservations) extend that to the other nodes.
+//! Records that have failed come in smaller batches, from one log. On its last attempt, a record must be
+//! delivered alone, so that no other record can make it fail. The session of a Kafka client gets such a
+//! record only while it holds no other record, and then gets no further record.
+//! [Reservations](super::workers::reservations) extend that rule to the other nodes.
 //!
-//! Some Kafka clients ask one node at a time, and would wait at an idle node while another has work. So their wait ends
-//! early if a replica on this node shows work elsewhere.
+//! Some Kafka clients ask one node at a time, and would wait at an idle node while another node has work. So
+//! their wait ends early if a replica on this node shows work elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,19 +26,20 @@ use futures_util::future::{BoxFuture, join_all};
 use tidelog_engine::log::LogReader;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    AcknowledgeType, Acknowledgements, QUEUE_RECORDS_PER_REQUEST_MAX, Retry, TakeRequest, Taken, TakenLog,
+    AcknowledgeType, Acknowledgements, QUEUE_RECORDS_PER_REQUEST_MAX, Retry, TakeRequest, TakeResult,
+    TakenLog,
 };
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::queues::{Holder, NEVER, Queue, QueueKey, Queues, RecordState, Unfinished};
+use tidelog_state::queues::{Holder, NEVER, Queue, QueueKey, Queues, RecordState, UnfinishedRecord};
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::FETCH_BYTES_MAX;
 use tokio::sync::{Notify, watch};
 
 use super::jobs::Job;
-use super::packing::{AcquiredRecords, Ask, Company};
-use super::pending_state::Now;
+use super::packing::{AcquiredRecords, LockRequest, OtherWork};
+use super::pending_state::ClockReadings;
 use super::requests::{PendingAcknowledgements, queue_of, settings_of};
 use super::settings::ShareSettings;
 use super::space::Space;
@@ -85,9 +91,9 @@ pub struct TakenRecords {
 }
 
 /// What a replica on this node shows of one queue.
-struct Look {
+struct QueueView {
     place: QueueLocation,
-    /// The log, as the group sees it.
+    /// The log, as the share group sees it.
     reader: LogReader,
     /// The revision of the queue and the end of the log.
     seen: (RaftIndex, Offset),
@@ -105,7 +111,7 @@ struct Look {
     wake: TimestampMs,
 }
 
-/// They wake a request: the queues of its group, and the reservations of its member.
+/// What wakes a request: changes of the queues of its share group, and the reservations of its member.
 struct Changes {
     of_group: watch::Receiver<()>,
     of_member: Option<watch::Receiver<()>>,
@@ -117,14 +123,14 @@ struct Survey<'a> {
     catalogue: Arc<Catalogue>,
     settings: ShareSettings,
     unfinished_max: usize,
-    now: Now,
+    now: ClockReadings,
 }
 
 /// Who asks the logs of one pass, and for what.
-struct Asking<'a, 'b> {
+struct TakeContext<'a, 'b> {
     worker: &'a Worker,
     /// What it has from earlier requests.
-    company: Company,
+    company: OtherWork,
     limits: TakeLimits,
     pending: &'a mut PendingAcknowledgements<'b>,
 }
@@ -161,8 +167,9 @@ impl WorkQueues<'_> {
 
             asked.retain(|_, (_, until)| !effects.has_passed(*until));
             let is_new =
-                |look: &&Look| asked.get(&look.place.key.log).is_none_or(|(seen, _)| *seen != look.seen);
-            let mut busy: Vec<&Look> = looks.iter().filter(|look| look.work > 0).filter(is_new).collect();
+                |look: &&QueueView| asked.get(&look.place.key.log).is_none_or(|(seen, _)| *seen != look.seen);
+            let mut busy: Vec<&QueueView> =
+                looks.iter().filter(|look| look.work > 0).filter(is_new).collect();
             if busy.len() > 1 {
                 let first = usize::try_from(self.random_token()?).unwrap_or_default() % busy.len();
                 busy.rotate_left(first);
@@ -174,12 +181,12 @@ impl WorkQueues<'_> {
             match self.agree(worker, company, &mut busy, &mut pending).await {
                 Some((company, _turn)) if !busy.is_empty() => {
                     is_idle = false;
-                    let asking = Asking { worker, company, limits, pending: &mut pending };
+                    let asking = TakeContext { worker, company, limits, pending: &mut pending };
                     for look in self.take_from(&busy, asking, budget, &mut taken).await? {
                         asked.insert(look.place.key.log, (look.seen, effects.after(PAUSE)));
                     }
 
-                    if let (Some(member), Company::Nothing, Some((log, Err(_)))) =
+                    if let (Some(member), OtherWork::Nothing, Some((log, Err(_)))) =
                         (worker.member(), company, taken.logs.last())
                     {
                         member.pause(*log, effects.now());
@@ -218,23 +225,23 @@ impl WorkQueues<'_> {
     async fn agree<'w>(
         self,
         worker: &'w Worker,
-        company: Option<Company>,
-        busy: &mut [&Look],
+        company: Option<OtherWork>,
+        busy: &mut [&QueueView],
         pending: &mut PendingAcknowledgements<'_>,
-    ) -> Option<(Company, Option<Turn<'w>>)> {
+    ) -> Option<(OtherWork, Option<Turn<'w>>)> {
         let company = company?;
         let Some(member) = worker.member() else { return Some((company, None)) };
-        let may_reserve = |look: &&Look| {
+        let may_reserve = |look: &&QueueView| {
             look.has_due_lone_record && !member.is_paused(look.place.key.log, self.context.effects().now())
         };
         let Some(lone) = busy.iter().position(may_reserve) else {
-            return Some((Company::EarlierRecords, Some(member.share(self)?)));
+            return Some((OtherWork::EarlierRecords, Some(member.share(self)?)));
         };
 
         busy.swap(0, lone);
         pending.send();
         // Few requests get here, so the others need no memory for it.
-        let turn = Box::pin(member.reserve(self, company == Company::Nothing)).await?;
+        let turn = Box::pin(member.reserve(self, company == OtherWork::Nothing)).await?;
         Some((company, Some(turn)))
     }
 
@@ -244,7 +251,7 @@ impl WorkQueues<'_> {
         self,
         request: &TakeRequest,
         budget: &mut impl ResponseBudget,
-    ) -> Result<(Taken, Vec<Bytes>), BrokerError> {
+    ) -> Result<(TakeResult, Vec<Bytes>), BrokerError> {
         let TakeRequest { group, generation, records_max, bytes_max, wait_ms, acknowledgements } = request;
         let mut pending = self.pending();
         let acknowledge = |Acknowledgements { log, holder, ranges }: &Acknowledgements| {
@@ -288,8 +295,13 @@ impl WorkQueues<'_> {
         let is_acknowledged =
             join_all(acknowledging).await.into_iter().flatten().count() == acknowledgements.len();
         let lock_ms = u32::try_from(lock.as_millis()).unwrap_or(u32::MAX);
-        let mut taken =
-            Taken { holder, lock_ms, has_work: found.has_work, is_acknowledged, ..Taken::default() };
+        let mut taken = TakeResult {
+            holder,
+            lock_ms,
+            has_work: found.has_work,
+            is_acknowledged,
+            ..TakeResult::default()
+        };
         let mut batches = Vec::new();
         let mut failed = None;
 
@@ -311,7 +323,12 @@ impl WorkQueues<'_> {
     }
 
     /// Looks at the queues of `logs`. Also returns the errors of those that this node cannot serve.
-    async fn look_at(self, survey: &Survey<'_>, group: &str, logs: &[LogId]) -> (Vec<Look>, TakenRecords) {
+    async fn look_at(
+        self,
+        survey: &Survey<'_>,
+        group: &str,
+        logs: &[LogId],
+    ) -> (Vec<QueueView>, TakenRecords) {
         let mut looks = Vec::with_capacity(logs.len());
         let mut failed = TakenRecords::default();
         for logs in logs.chunk_by(|one, next| one.generation == next.generation) {
@@ -334,7 +351,7 @@ impl WorkQueues<'_> {
                 let look = queue.clone().and_then(|queue| {
                     let stored_by = place::current_group(survey.handle, &survey.catalogue, log)?;
                     self.context.check_leads(survey.handle, stored_by)?;
-                    survey.look(QueueKey { log, queue }, stored_by).ok_or_else(|| not_ready!("log {log}"))
+                    survey.look(QueueKey { log, queue }, stored_by).ok_or_else(|| not_ready!("{log:#}"))
                 });
                 match look {
                     Ok(look) => looks.push(look),
@@ -348,11 +365,11 @@ impl WorkQueues<'_> {
     /// Asks the first of the `busy` logs for records, and adds them to `taken`. Returns the logs that were asked.
     async fn take_from<'a>(
         self,
-        busy: &[&'a Look],
-        Asking { worker, company, limits, pending }: Asking<'_, '_>,
+        busy: &[&'a QueueView],
+        TakeContext { worker, company, limits, pending }: TakeContext<'_, '_>,
         budget: &mut impl ResponseBudget,
         taken: &mut TakenRecords,
-    ) -> Result<Vec<&'a Look>, BrokerError> {
+    ) -> Result<Vec<&'a QueueView>, BrokerError> {
         let is_probe = limits.records_max == 0;
         let effects = self.context.effects();
         let bytes_max = if is_probe { 0 } else { limits.bytes_max.min(USUAL_BATCH_BYTES) };
@@ -360,10 +377,10 @@ impl WorkQueues<'_> {
         let parts = divide(busy, if is_probe { LOGS_MAX } else { limits.records_max });
         let records = parts.iter().map(|(_, records)| records).sum::<usize>();
         let is_alone = is_probe || parts.len() == 1;
-        let ask = |look: &Look, (records_max, bytes_max), is_alone, first: Option<(_, _)>| {
+        let ask = |look: &QueueView, (records_max, bytes_max), is_alone, first: Option<(_, _)>| {
             worker.note(look.place.key, look.place.group);
-            let company = if is_alone { company } else { Company::OtherLogs };
-            let ask = Ask { holder: worker.holder, records_max, bytes_max, company };
+            let company = if is_alone { company } else { OtherWork::OtherLogs };
+            let ask = LockRequest { holder: worker.holder, records_max, bytes_max, company };
             self.ask(look.place, |to| match first {
                 Some((_, first)) => Job::AcknowledgeAndTake(first, ask, to),
                 None => Job::Take(ask, to),
@@ -438,14 +455,14 @@ impl WorkQueues<'_> {
     /// Completes once one of the queues may have work, or at the deadline.
     async fn wait(
         self,
-        looks: &[Look],
-        now: Now,
+        looks: &[QueueView],
+        now: ClockReadings,
         deadline: Deadline,
         Changes { mut of_group, of_member }: Changes,
     ) {
         let effects = self.context.effects();
         let appended = Arc::new(Notify::new());
-        let subscribe = |look: &Look| {
+        let subscribe = |look: &QueueView| {
             let appended = Arc::clone(&appended);
             look.reader.on_advance(look.seen.1, Box::new(move || appended.notify_one()))
         };
@@ -506,10 +523,10 @@ impl<'a> WorkQueues<'a> {
 }
 
 /// Divides the records of a request among the first logs that have work. Retries need the whole request.
-fn divide<'a>(busy: &[&'a Look], records_max: usize) -> Vec<(&'a Look, usize)> {
+fn divide<'a>(busy: &[&'a QueueView], records_max: usize) -> Vec<(&'a QueueView, usize)> {
     let logs_max = if busy.first().is_some_and(|first| first.has_retries) { 1 } else { LOGS_MAX };
     let mut left = records_max.min(QUEUE_RECORDS_PER_REQUEST_MAX);
-    let part = |look: &&'a Look| {
+    let part = |look: &&'a QueueView| {
         // The only log gets all, because it may have more by the time of its round.
         let own =
             if busy.len() == 1 { left } else { usize::try_from(look.work).unwrap_or(usize::MAX).min(left) };
@@ -521,7 +538,7 @@ fn divide<'a>(busy: &[&'a Look], records_max: usize) -> Vec<(&'a Look, usize)> {
 
 impl Survey<'_> {
     /// `None` if this node has no replica of the log.
-    fn look(&self, key: QueueKey, group: GroupId) -> Option<Look> {
+    fn look(&self, key: QueueKey, group: GroupId) -> Option<QueueView> {
         let reader = self.handle.reader(key.log)?.seeing(visible_to(self.settings.isolation));
         let end = reader.end();
         let is_mirrored = self.catalogue.mirrored_by(key.log.generation).is_some();
@@ -544,11 +561,11 @@ impl Survey<'_> {
 
             let may_deliver = counts.locked < self.settings.locks_max && !is_mirrored;
             let work = if may_deliver { new.saturating_add(old) } else { 0 };
-            let is_due_alone = |record: &Unfinished| {
+            let is_due_alone = |record: &UnfinishedRecord| {
                 record.batch_max == Some(1)
                     && matches!(record.state, RecordState::Waiting(due) if self.now.has_reached(due))
             };
-            Look {
+            QueueView {
                 place: QueueLocation { key, group },
                 reader,
                 seen: (queue.revision, end),
@@ -573,19 +590,19 @@ impl Survey<'_> {
     /// alone. Kafka's Java client may fetch again before its program has seen the last records.
     fn company(
         &self,
-        looks: &[Look],
+        looks: &[QueueView],
         holder: Holder,
         pending: &PendingAcknowledgements<'_>,
-    ) -> Option<Company> {
-        let mut company = Company::Nothing;
+    ) -> Option<OtherWork> {
+        let mut company = OtherWork::Nothing;
         if matches!(holder, Holder::Worker(_)) {
             return Some(company);
         } else if !looks.iter().any(|look| look.has_lone_record) {
             // The same round may make such a record. The next pass then finds out what the session holds.
-            return Some(Company::EarlierRecords);
+            return Some(OtherWork::EarlierRecords);
         }
 
-        for Look { place: QueueLocation { key, group }, .. } in looks {
+        for QueueView { place: QueueLocation { key, group }, .. } in looks {
             let ranges = pending.waiting.get(key).map_or(&[][..], |(_, job)| &job.ranges);
             let stays = |offset: Offset| {
                 let range = ranges.get(ranges.partition_point(|range| range.last < offset));
@@ -601,7 +618,7 @@ impl Survey<'_> {
 
             match holds_lone {
                 Some(true) => return None,
-                Some(false) => company = Company::EarlierRecords,
+                Some(false) => company = OtherWork::EarlierRecords,
                 None => {}
             }
         }
@@ -609,7 +626,7 @@ impl Survey<'_> {
     }
 
     /// The queues of `group` that other nodes lead, as far as this node has replicas. Also the longest wait that they allow.
-    fn elsewhere(&self, group: &str) -> (Vec<Look>, Option<Duration>) {
+    fn elsewhere(&self, group: &str) -> (Vec<QueueView>, Option<Duration>) {
         let mut looks = Vec::new();
         let mut wait = None;
         let here = Some(self.handle.identity().node);

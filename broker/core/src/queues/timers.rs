@@ -1,19 +1,25 @@
-//! What the queues of a node need without any client.
+//! A queue needs care even while no client uses it: locks expire, delayed records become due, and retention
+//! removes records. So each node has a timer that looks at all queues that the node leads.
+//!
+//! A *dead* record was given up, and waits for its *dead letter*: a notice in another channel, which may have
+//! a copy of the record. The channel setting `retention.finished` removes the records that all queues have
+//! finished. The setting `delete.unused.ms` deletes a channel that does not count as *used*.
 //!
 //! | a queue that this node leads | the timer |
 //! |---|---|
-//! | has locked, dead or delayed records | starts its task, which ends locks, writes letters, and searches for the next delayed records |
-//! | has unfinished records, or dead letters without a copy, below the log start | has its task count them |
-//! | has other dead letters there, or among compacted records | searches for those whose records and letters are [gone](super::letters::lost) |
-//! | has dead letters there, or in a channel with `retention.finished` | asks which of their letters [exist](super::letters::gaps) |
-//! | has new records in a channel with delays, or for a filter | has its task pass the delayed and the skipped ones, so that they count as such |
-//! | holds skipped records against `retention.finished` | has its task [check](super::leader::skipped) them, and counts its channel as used |
-//! | has unfinished records or dead letters | counts its channel and that of the letters as used, so `delete.unused.ms` spares them |
-//! | belongs to a group with a dead-letter channel | counts that channel as used, because the next job may fail |
-//! | is in a mirrored channel | leaves it to the mirror |
-//! | has lost its subscription | deletes it |
+//! | has locked, dead or delayed records | starts the queue's task, which ends locks, writes letters, and searches for the next delayed records |
+//! | has unfinished records below the log start, or dead letters without a copy whose records are below it | lets the task count these records as removed |
+//! | has other dead letters whose records are below the log start or may be compacted | searches for those whose record and letter are both [gone](super::letters::lost) |
+//! | has dead letters whose records may be gone, or may be removed by `retention.finished` | asks which of these letters still [exist](super::letters::gaps) |
+//! | has new records, and its channel has delays or its share group has a filter | lets the task move past the delayed and the filtered records, so that they no longer count as ready |
+//! | keeps `retention.finished` from removing records that its filter has skipped | lets the task [check](super::leader::skipped) these records, and counts the channel as used |
+//! | has unfinished records or dead letters | counts its channel and the channels of the letters as used |
+//! | belongs to a share group with a dead-letter channel | counts the dead-letter channel as used, because the next record may fail |
+//! | is in a channel that a mirror copies from another cluster | leaves the queue to the mirror |
+//! | belongs to a deleted subscription | deletes the queue |
 //!
-//! It also renews the [reservations](super::workers::reservations) of this node.
+//! The timer also renews the [reservations](super::workers::reservations) of this node, by which it keeps
+//! other nodes from delivering records to a client.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -32,13 +38,13 @@ use super::leader::serving_term;
 use super::leader::skipped::needs_checks;
 use super::letters::{gaps, lost};
 use super::settings::{DEAD_LETTERS, FILTER};
-use super::{Shared, WorkQueues};
+use super::{WorkQueues, WorkQueuesState};
 use crate::effects::Effects;
 
 const TICK: Duration = Duration::from_millis(500);
 
 /// Runs until the broker stops or is dropped.
-pub(super) async fn run(shared: Weak<Shared>, effects: Effects) {
+pub(super) async fn run(shared: Weak<WorkQueuesState>, effects: Effects) {
     let asking = Arc::new(Mutex::new(effects.after(TICK)));
     let searching = Arc::default();
     loop {

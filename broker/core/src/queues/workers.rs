@@ -1,8 +1,12 @@
-//! Who holds locks: a session of a Kafka client, or one request of a native worker.
+//! A queue must know who holds each lock, so that only the holder can acknowledge the record. A holder is a
+//! session of a Kafka client, or one request of a native worker. Each holder has a random token, which the
+//! queue stores with the lock.
 //!
-//! Both have a random token, which the queue stores with each lock. A session's locks end with it. A native worker has no
-//! state on a node, so it keeps its locks across a failover. Each of its requests gets a new token, so a late acknowledgement
-//! never ends a later lock.
+//! The locks of a session end with the session. There is one exception: if the node ends the session because
+//! it has lost contact with the cluster, and the queue orders records by key, the locks run until they
+//! expire. A native worker (a client of tidelog's own protocol) has no state on a node, so it keeps its locks
+//! across a failover. Each of its requests gets a new token, so a late acknowledgement never ends a later
+//! lock.
 
 pub(super) mod reservations;
 
@@ -14,7 +18,7 @@ use tidelog_wire::ids::GroupId;
 use self::reservations::Member;
 use super::jobs::Job;
 use super::pending_state::SessionEnd;
-use super::{Shared, WorkQueues};
+use super::{WorkQueues, WorkQueuesState};
 use crate::error::{BrokerError, not_ready};
 
 /// A holder of locks. If it is a session, dropping it ends them.
@@ -26,7 +30,7 @@ pub struct Worker {
 
 #[derive(Debug)]
 struct Session {
-    shared: Arc<Shared>,
+    shared: Arc<WorkQueuesState>,
     member: Arc<Member>,
 }
 

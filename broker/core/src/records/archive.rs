@@ -1,8 +1,9 @@
-//! The archive, as clients see it: they read old records that the nodes no longer have, and operators take
-//! backups.
+//! Nodes keep only recent records, but clients may want old records too. This module serves these records
+//! from the *archive*, which is the copy of the logs in an object store. It also answers the requests with
+//! which operators take backups.
 //!
-//! A log starts at the first record that the nodes or the archive have. So clients notice only that old
-//! records take longer.
+//! For a client, a log starts at the first record that the nodes or the archive have. So clients notice only
+//! that old records take longer.
 
 use std::ops::Range;
 
@@ -14,7 +15,7 @@ use tidelog_messages::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 
 use super::Records;
-use super::fetch::{CACHE_WAIT, Gathering, Part};
+use super::fetch::{CACHE_WAIT, FetchedParts, Part};
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
 use crate::place::read_barrier;
@@ -37,8 +38,8 @@ impl Records<'_> {
         Ok(ArchiveInfo { cluster, origin, url, groups })
     }
 
-    /// Begins or continues the part of a group that this node leads in a backup.
-    /// If the step completes the backup, that expires at the age `keep_ms`.
+    /// Begins or continues the part of a raft group that this node leads in a backup. If the step completes
+    /// the backup, that expires at the age `keep_ms`.
     pub async fn back_up(
         self,
         step: BackupStep,
@@ -61,7 +62,7 @@ impl Records<'_> {
     pub(crate) fn start_of(self, reader: &LogReader) -> Result<Offset, BrokerError> {
         let log = reader.log();
         let start = self.context.attached()?.log_start(log);
-        Ok(start.ok_or_else(|| not_ready!("log {log}"))?.min(reader.start()))
+        Ok(start.ok_or_else(|| not_ready!("{log:#}"))?.min(reader.start()))
     }
 
     /// The offsets of a log that only the archive has.
@@ -99,10 +100,10 @@ impl Records<'_> {
     /// finds the records in the cache.
     pub(super) async fn read_archived(
         self,
-        mut gathering: Gathering,
+        mut gathering: FetchedParts,
         deadline: Deadline,
         mut reserve: impl FnMut(usize) -> usize,
-    ) -> Gathering {
+    ) -> FetchedParts {
         if !gathering.parts.iter().flatten().any(Part::is_archived) {
             return gathering;
         }

@@ -1,4 +1,7 @@
-//! Asks the archive about the records that a log no longer has on this node, and translates its errors.
+//! Some reads and lookups need records that only the archive (the copy of the logs in an object store) still
+//! has, and the archive may be slow or fail. This module asks the archive on a thread that may block, and
+//! turns its errors into errors for clients. Only a few such reads run at a time. If all of them hang, the
+//! local cache of the archive still answers.
 
 use std::pin::pin;
 
@@ -16,8 +19,8 @@ use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
 
 impl Records<'_> {
-    /// Reads archived batches from offset `from` on. A missing or damaged object causes a restore drill, so that the health
-    /// verdict shows it.
+    /// Reads archived batches from offset `from` on. A missing or damaged object makes the node test the
+    /// archive of the log, so that `tidelog health` shows the problem.
     pub(super) async fn read_archive(
         self,
         reader: &LogReader,
@@ -82,7 +85,7 @@ impl Records<'_> {
         let log = reader.log();
         let start = self.start_of(reader)?;
         let effects = self.context.effects();
-        let not_ready = |what: &str| not_ready!("the archive of log {log}{what}");
+        let not_ready = |what: &str| not_ready!("the archive of {log:#}{what}");
         let archive = self.context.attached()?.archive_reader().ok_or_else(|| not_ready(""))?;
         let local = reader.clone();
         let ask = move |archive: ArchiveReader| async move {
@@ -135,7 +138,7 @@ impl Records<'_> {
 
 /// The start of the records on this node has moved, or is damaged until it is repaired.
 fn moved(log: LogId, error: &ReadError) -> BrokerError {
-    not_ready!("the start of log {log} on this node ({error})")
+    not_ready!("the start of {log:#} on this node ({error})")
 }
 
 const fn is_absent(error: &ArchiveError) -> bool {
@@ -151,7 +154,7 @@ fn unread(log: LogId, error: &ArchiveError) -> BrokerError {
     if let ArchiveError::Key { offset, source } = error {
         BrokerError::of_read(log, ReadError::Key { log, offset: *offset, source: source.clone() })
     } else if error.is_worth_a_retry() {
-        not_ready!("the archive of log {log} ({error})")
+        not_ready!("the archive of {log:#} ({error})")
     } else if is_absent(error) {
         BrokerError::NotArchived { reason: ErrorText::of(error) }
     } else {

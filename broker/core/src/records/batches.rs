@@ -1,15 +1,19 @@
-//! Validation of record batches, in two steps.
+//! A malformed batch in a log would stop every reader of that log. So the broker validates each batch before
+//! it proposes the batch, in two steps:
 //!
-//! 1. [`Records::check_batches`] verifies the format: checksum, header, and every record. That may take
-//!    long, so it runs beside the network threads. A front-end waits for it before it reads the next
-//!    request of a connection. So batches keep their order.
+//! 1. [`Records::check_batches`] verifies the format: checksum, header, and every record. That may take long,
+//!    so it runs outside the network threads, unless the request has only up to 1 MiB of uncompressed
+//!    batches. A front-end waits for the result before it reads the next request of a connection. So batches
+//!    keep their order.
 //! 2. [`validated`] applies the settings of the channel, right before the proposal.
 //!
-//! A batch that passes is served byte for byte. Only its largest time may be corrected.
+//! A batch that passes is served byte for byte. There are two exceptions: the broker raises a largest
+//! timestamp that is too low, and it stamps the append time if the channel asks for that.
 //!
-//! Only a few threads verify at a time, each one batch after the other. That bounds the memory.
-//! Principals and their requests take turns, so nobody keeps a thread for itself. What a request has not
-//! verified within the request limit is refused, and its client sends it again. A client that cannot do so gets more time.
+//! Only a few threads verify at a time, and each thread verifies one batch after the other. That bounds the
+//! memory. Principals and their requests take turns, so no client keeps a thread for itself. Batches that are
+//! not verified within the time limit of a request are refused, and the client sends them again. A client
+//! that cannot retry (`acks=0`) gets an hour.
 
 use std::time::Duration;
 
@@ -46,7 +50,7 @@ pub(crate) fn threads(processors: usize) -> usize {
 
 /// A batch whose format was verified, or the reason to refuse it.
 #[derive(Clone, Debug)]
-pub struct Checked(Result<Box<(Batch, Summary)>, BrokerError>);
+pub struct CheckedBatch(Result<Box<(Batch, Summary)>, BrokerError>);
 
 /// The rules for a batch. A copy may have what its source has accepted.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +62,7 @@ enum Rules {
     Compacted,
 }
 
-impl Checked {
+impl CheckedBatch {
     /// Lets errors name each record by `number_of` its place in the batch.
     pub(super) fn renumbered(mut self, number_of: impl Fn(u32) -> u32) -> Self {
         if let Ok(found) = &mut self.0 {
@@ -134,7 +138,8 @@ impl Checked {
         self.0.as_ref().is_ok_and(|found| found.1.binary_header_key.is_some())
     }
 
-    /// Whether it is a valid batch with records of a producer. Others end a transaction, or stand for removed records.
+    /// Whether it is a valid batch with records of a producer. Other valid batches end a transaction, or
+    /// stand for removed records.
     pub(super) fn has_records(&self) -> bool {
         self.0.as_ref().is_ok_and(|found| found.1.latest.is_some() && !found.0.header().is_control())
     }
@@ -147,7 +152,7 @@ impl Checked {
 
 /// Lets tests pass bytes where a front-end passes the result of [`Records::check_batches`].
 #[cfg(any(test, feature = "test-node"))]
-impl From<Bytes> for Checked {
+impl From<Bytes> for CheckedBatch {
     fn from(bytes: Bytes) -> Self {
         Self::of(bytes, Rules::Producer)
     }
@@ -155,15 +160,16 @@ impl From<Bytes> for Checked {
 
 impl Records<'_> {
     /// Verifies the batches of one request for [`Records::produce`]. Returns a result for each, in order.
-    pub async fn check_batches(self, batches: Vec<Bytes>) -> Vec<Checked> {
+    pub async fn check_batches(self, batches: Vec<Bytes>) -> Vec<CheckedBatch> {
         self.check_all(batches, Rules::Producer, self.context.limits().request).await
     }
 
     /// As [`Records::check_batches`], for the batch of a native client. It is skipped if this node would refuse it anyway.
-    pub(super) async fn check_native(self, log: LogId, batch: Bytes) -> Checked {
+    pub(super) async fn check_native(self, log: LogId, batch: Bytes) -> CheckedBatch {
         let batches = if self.takes_batches(log) { vec![batch] } else { Vec::new() };
-        let checked = self.check_batches(batches).await.pop().unwrap_or_else(Checked::skipped);
-        self.check_no_early_delivery(log.generation, &checked).map_or_else(Checked::refused, |()| checked)
+        let checked = self.check_batches(batches).await.pop().unwrap_or_else(CheckedBatch::skipped);
+        self.check_no_early_delivery(log.generation, &checked)
+            .map_or_else(CheckedBatch::refused, |()| checked)
     }
 
     /// Refuses a record that asks for a delay, if the queues of its channel would deliver it at once.
@@ -172,7 +178,7 @@ impl Records<'_> {
     pub(super) fn check_no_early_delivery(
         self,
         generation: Generation,
-        checked: &Checked,
+        checked: &CheckedBatch,
     ) -> Result<(), BrokerError> {
         let latest = checked.0.as_ref().ok().and_then(|found| found.1.latest_delivery);
         let Some(time) = latest.filter(|time| *time > self.context.time()) else { return Ok(()) };
@@ -184,31 +190,36 @@ impl Records<'_> {
     }
 
     /// As [`Records::check_batches`], for a client that cannot retry.
-    pub(super) async fn check_unanswered(self, batches: Vec<Bytes>) -> Vec<Checked> {
+    pub(super) async fn check_unanswered(self, batches: Vec<Bytes>) -> Vec<CheckedBatch> {
         self.check_all(batches, Rules::Producer, UNANSWERED_MAX).await
     }
 
     /// As [`Records::check_batches`], for a request with a transactional id.
-    pub(super) async fn check_transactional(self, batches: Vec<Bytes>) -> Vec<Checked> {
+    pub(super) async fn check_transactional(self, batches: Vec<Bytes>) -> Vec<CheckedBatch> {
         self.check_all(batches, Rules::Transaction, self.context.limits().request).await
     }
 
     /// Verifies a batch for an import or a restore. In a compacted log, it may lack records.
-    pub(crate) async fn check_copy(self, batch: Bytes, is_compacted: bool) -> Checked {
+    pub(crate) async fn check_copy(self, batch: Bytes, is_compacted: bool) -> CheckedBatch {
         let rules = if is_compacted { Rules::Compacted } else { Rules::Copy };
         let mut checked = self.check_all(vec![batch], rules, self.context.limits().request).await;
-        checked.pop().unwrap_or_else(Checked::skipped)
+        checked.pop().unwrap_or_else(CheckedBatch::skipped)
     }
 
-    async fn check_all(self, batches: Vec<Bytes>, rules: Rules, within: Duration) -> Vec<Checked> {
+    async fn check_all(self, batches: Vec<Bytes>, rules: Rules, within: Duration) -> Vec<CheckedBatch> {
         if is_cheap(&batches) {
-            return batches.into_iter().map(|bytes| Checked::of(bytes, rules)).collect();
+            return batches.into_iter().map(|bytes| CheckedBatch::of(bytes, rules)).collect();
         }
         // Boxed, so that a connection need not keep space for its state.
         Box::pin(self.check_on_threads(batches, rules, within)).await
     }
 
-    async fn check_on_threads(self, batches: Vec<Bytes>, rules: Rules, within: Duration) -> Vec<Checked> {
+    async fn check_on_threads(
+        self,
+        batches: Vec<Bytes>,
+        rules: Rules,
+        within: Duration,
+    ) -> Vec<CheckedBatch> {
         let count = batches.len();
         let mut checked = Vec::with_capacity(count);
         let mut rest = batches.into_iter();
@@ -228,7 +239,7 @@ impl Records<'_> {
             rest = left;
         }
 
-        checked.resize_with(count, Checked::skipped);
+        checked.resize_with(count, CheckedBatch::skipped);
         checked
     }
 }
@@ -243,25 +254,25 @@ fn is_cheap(batches: &[Bytes]) -> bool {
 }
 
 /// Verifies batches until they had [`TURN_BYTES`], or until one is refused: its cost is unknown.
-fn take_turn(batches: &mut impl Iterator<Item = Bytes>, rules: Rules) -> Vec<Checked> {
+fn take_turn(batches: &mut impl Iterator<Item = Bytes>, rules: Rules) -> Vec<CheckedBatch> {
     let mut done = Vec::new();
     let mut left = TURN_BYTES;
     while left > 0
         && let Some(bytes) = batches.next()
     {
-        let checked = Checked::of(bytes, rules);
+        let checked = CheckedBatch::of(bytes, rules);
         left = checked.0.as_ref().map_or(0, |found| left.saturating_sub(found.1.bytes));
         done.push(checked);
     }
     done
 }
 
-/// Checks that a channel with `settings` may store the batch.
-/// `bytes_max` is the limit of a channel that has none of its own.
+/// Checks that a channel with `settings` may store the batch. `batch_bytes_max` is the size limit for the
+/// batch.
 ///
 /// The records get the time `append_time` if the channel asks for that. This changes the batch.
 pub(super) fn validated(
-    checked: Checked,
+    checked: CheckedBatch,
     batch_bytes_max: usize,
     settings: &EffectiveSettings<'_>,
     append_time: TimestampMs,
@@ -329,7 +340,7 @@ fn check_time(
 }
 
 /// Returns a batch unchanged.
-pub(super) fn unchanged(checked: Checked) -> Result<Batch, BrokerError> {
+pub(super) fn unchanged(checked: CheckedBatch) -> Result<Batch, BrokerError> {
     let (batch, _) = *checked.0?;
     Ok(batch)
 }
@@ -347,7 +358,7 @@ pub(super) fn refusal(error: BatchError) -> BrokerError {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+    use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
     use super::*;
     use crate::test_node::{LIMITS, TestNode, batch_of};
@@ -357,7 +368,7 @@ mod tests {
     fn inflating() -> Bytes {
         let limits = BuilderLimits { batch_bytes_max: 4 * MIB, ..BuilderLimits::default() };
         let mut builder = BatchBuilder::new(Codec::Lz4, limits);
-        assert_eq!(builder.push(TimestampMs(0), None, Some(&vec![0; 3 * MIB]), &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(TimestampMs(0), None, Some(&vec![0; 3 * MIB]), &[]), Ok(PushOutcome::Taken));
         builder.build(None).unwrap().into_bytes()
     }
 
@@ -377,7 +388,7 @@ mod tests {
         let all = broker.records().batch_checks().block().await;
         let large = inflating();
         let small = batch_of(&["x"]);
-        let sizes = |checked: Vec<Checked>| checked.iter().map(Checked::len).collect::<Vec<_>>();
+        let sizes = |checked: Vec<CheckedBatch>| checked.iter().map(CheckedBatch::len).collect::<Vec<_>>();
         let request = vec![large.clone(), large.clone(), small.clone(), large.clone()];
         let mut waiting = Box::pin(broker.records().check_batches(request.clone()));
         let eve = broker.serve_as(Principal::User("eve".to_owned()));
@@ -407,7 +418,7 @@ mod tests {
             let broker = node.broker(Limits { request: Duration::from_millis(millis), ..LIMITS });
             let _busy = if is_busy { Some(broker.records().batch_checks().block().await) } else { None };
             let checked = broker.records().check_batches(vec![inflating()]).await;
-            assert!(matches!(checked[..], [Checked(Err(BrokerError::NotReady { .. }))]), "{millis} ms");
+            assert!(matches!(checked[..], [CheckedBatch(Err(BrokerError::NotReady { .. }))]), "{millis} ms");
         }
     }
 
@@ -425,7 +436,7 @@ mod tests {
         let (_node, broker) = TestNode::start_with_broker().await;
         for (key, is_text) in [("größe".as_bytes(), true), (&[0xff][..], false)] {
             let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-            assert_eq!(builder.push(TimestampMs(0), None, None, &[(key, None)]), Ok(Pushed::Taken));
+            assert_eq!(builder.push(TimestampMs(0), None, None, &[(key, None)]), Ok(PushOutcome::Taken));
             let batch = builder.build(None).unwrap().into_bytes();
             assert_eq!(broker.records().check_batches(vec![batch.clone()]).await[0].0.is_ok(), is_text);
             for is_compacted in [false, true] {

@@ -1,23 +1,29 @@
-//! A principal's share of the appends that wait for their outcome on this node, and of their bytes.
+//! A node refuses all appends once its queue of appends is full, so one flooding producer could block all
+//! others. Therefore each principal (the identity of a client) gets a share of the waiting appends and of
+//! their bytes. A principal at its share is refused while the others still find space.
 //!
-//! The node refuses everyone once its queue is full. A principal is refused earlier, so that the others still find space.
-//! The node holds the shares and frees them at the outcome. So a client that does not read its answers keeps none, and
-//! one that gives up early frees none.
+//! An append counts against the share until the node knows its outcome. So a client that does not read its
+//! answers keeps no share, and a client that gives up early frees no share.
 //!
-//! A wide request may have more batches than the share. Their number refuses none of them: each run of up to
-//! [`APPENDS_ASSURED`] batches waits for space.
-//! So a request is never too wide, and the queue stays short for other principals.
+//! A *wide* request has more than [`APPENDS_ASSURED`] batches, perhaps more than the share allows. The node
+//! does not refuse it for that reason. It proposes the batches in *runs* of up to that number, and each run
+//! waits for space until the deadline of the request. So a request is never too wide, and the queue stays
+//! short for other principals.
 //!
-//! Kafka clients cannot be told to pause, and some give up after a few errors. So a narrow request of theirs waits, too, if
-//! the node would refuse it. That stops its connection, and TCP slows the producer down. It waits for half of the
-//! time that it has left, because its commit may need the rest. No such batch overtakes a waiting one of its principal.
+//! Kafka clients cannot be told to pause, and some give up after a few errors. So their other (*narrow*)
+//! requests also wait if the node would refuse them. The wait stops the connection, and TCP slows the
+//! producer down. A request waits for at most half of its remaining time, because its commit may need the
+//! rest. Then the node admits or refuses it at once. The waiting narrow requests of one principal are served
+//! in order.
 //!
-//! A client that takes no answers cannot retry. Its batches wait in the same line, however long that takes.
+//! A client that takes no answers (`acks=0`) cannot retry. Its batches wait in the same queue, however long
+//! that takes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::Principal;
 use tidelog_node::runtime::{APPENDS_ASSURED, Admission, NodeHandle, Reservation};
@@ -29,11 +35,11 @@ use tidelog_wire::limits::KIB;
 use super::Records;
 use crate::effects::Deadline;
 use crate::fairness::{Budget, Budgets, FairSemaphore};
-use crate::mutex::Mutex;
 
 /// How often a waiting request looks for space. The share also grows without any outcome, with the speed of the node.
 const SPACE_INTERVAL: Duration = Duration::from_millis(1);
-/// So many of these intervals count like one refusal for the health verdict. A short wait on an idle node is normal.
+/// So many of these intervals count like one refusal for `tidelog health`. A short wait on an idle node is
+/// normal.
 const INTERVALS_NOTED: u32 = 250;
 /// Smaller batches of administrators take no share of the bytes. On a slow disk, their number limits them first.
 const COUNTED_BYTES_MIN: usize = 64 * KIB;
@@ -42,11 +48,11 @@ const COUNTED_BYTES_MIN: usize = 64 * KIB;
 pub(crate) struct AppendBudgets {
     appends: Arc<Budget>,
     bytes: Arc<Budget>,
-    /// Only for the verdict. Each log checks this share itself.
+    /// Only counts refusals for `tidelog health`. Each log checks this share itself.
     pub(super) producers: Arc<Budget>,
     /// The same for idempotency keys.
     pub(super) keys: Arc<Budget>,
-    /// One request of each principal looks for space. Its others wait in line.
+    /// One request of each principal looks for space. Its other requests wait in line.
     line: FairSemaphore,
     /// The same for requests that may use the whole share, and so must not wait behind the others.
     full_line: FairSemaphore,

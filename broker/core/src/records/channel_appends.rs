@@ -1,14 +1,20 @@
-//! Appends records to a channel through any node, for clients that know neither batches nor leaders.
+//! Some clients, such as HTTP clients, know neither batches nor leaders. They send records for a whole
+//! channel to any node, and may repeat the request with an *idempotency key*: a text that they choose, by
+//! which the logs recognize the repetition. This node does the rest:
 //!
-//! 1. The records become one batch for each of their partitions.
-//! 2. If the request has several steps, this node first checks all batches against the settings of the channel. So a
-//!    mistake in one record stores no other one, and binds no idempotency key.
-//! 3. Partition 0 reserves the idempotency key, because it is the only one that the channel has had at all times. It
-//!    refuses other records with this key. It answers with the number of partitions of the first attempt, so that all
-//!    attempts form the same batches. With one partition, the append itself does that.
-//! 4. The leaders append the batches. Each log takes one batch for a key, so a repetition adds exactly the missing ones.
+//! 1. It builds one batch for each partition that gets records.
+//! 2. If the request has several batches, reserves a key in step 3, or asks for a delayed delivery, the node
+//!    first checks all batches against the settings of the channel. So if one record is invalid, no record is
+//!    stored, and the idempotency key stays free.
+//! 3. Partition 0 reserves the idempotency key, because it is the only partition that the channel has always
+//!    had. It refuses a request that has this key and different records. It answers with the number of
+//!    partitions at the first attempt, so that all attempts form the same batches. If the channel has one
+//!    partition, the append itself reserves the key.
+//! 4. The leaders append the batches. Each log accepts one batch for a key, so a retry adds exactly the
+//!    missing batches.
 //!
-//! The catalogue of this node may be old. So it catches up and tries again, before it says that something does not exist.
+//! This node's copy of the catalogue (the replicated list of channels) may be old. So the node catches up and
+//! tries again, before it says that something does not exist.
 //!
 //! Not here: the way to the leaders (`super::relay`), and the table of keys (`tidelog_state::logs`).
 
@@ -25,7 +31,7 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_BYTES_MIN};
 use tidelog_wire::murmur2::partition_of;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT, PushOutcome};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Records;
@@ -85,7 +91,7 @@ pub struct AppendedRecords {
 }
 
 /// The records of a request as batches.
-struct Batched {
+struct RequestBatches {
     /// Ascending by partition.
     parts: Vec<Part>,
     /// The partition of each record, and its number in that batch.
@@ -155,7 +161,12 @@ impl<'a> ChannelAppend<'a> {
     }
 
     /// Distributes the records over so many `partitions`. `spare_key` decides for those without a key.
-    fn batched(&self, partitions: u32, spare_key: &[u8], now: TimestampMs) -> Result<Batched, BrokerError> {
+    fn batched(
+        &self,
+        partitions: u32,
+        spare_key: &[u8],
+        now: TimestampMs,
+    ) -> Result<RequestBatches, BrokerError> {
         let limits = BuilderLimits { batch_bytes_max: BATCH_BYTES_CAP, ..BuilderLimits::default() };
         let mut builders = BTreeMap::new();
         let mut places = Vec::with_capacity(self.records.len());
@@ -172,7 +183,7 @@ impl<'a> ChannelAppend<'a> {
             headers.extend(record.headers.iter().map(|(name, value)| (&**name, value.as_deref())));
 
             let pushed = builder.push(record.time.unwrap_or(now), key, record.value.as_deref(), &headers);
-            if pushed.map_err(|error| invalid_request!("record {number}: {error}"))? == Pushed::Full {
+            if pushed.map_err(|error| invalid_request!("record {number}: {error}"))? == PushOutcome::Full {
                 return Err(invalid_request!(
                     "record {number} does not fit into the batch for partition {partition}"
                 ));
@@ -182,7 +193,10 @@ impl<'a> ChannelAppend<'a> {
         let part = |(partition, builder): (Partition, BatchBuilder)| {
             Ok((partition, builder.build(None).map_err(|error| invalid_request!("{error}"))?.into_bytes()))
         };
-        Ok(Batched { parts: builders.into_iter().map(part).collect::<Result<_, BrokerError>>()?, places })
+        Ok(RequestBatches {
+            parts: builders.into_iter().map(part).collect::<Result<_, BrokerError>>()?,
+            places,
+        })
     }
 }
 
@@ -269,14 +283,14 @@ impl Records<'_> {
         Ok((generation, channel.partitions()))
     }
 
-    /// Makes the checks of the leaders in advance, and that of delays.
+    /// Makes the checks of the leaders in advance. Also refuses a delivery time in a channel without delays.
     async fn check_parts(
         self,
         catalogue: &Catalogue,
         generation: Generation,
-        batched: &Batched,
+        batched: &RequestBatches,
     ) -> Result<(), BrokerError> {
-        let Batched { parts, places } = batched;
+        let RequestBatches { parts, places } = batched;
         let checked = self.check_batches(parts.iter().map(|(_, batch)| batch.clone()).collect()).await;
         let settings =
             catalogue.channel_of(generation).map(|channel| catalogue.settings(channel)).unwrap_or_default();
@@ -309,7 +323,7 @@ impl Records<'_> {
 /// The result of a request. An error says that nothing was done only if that holds for all partitions.
 fn summed_up(
     generation: Generation,
-    Batched { parts, places }: &Batched,
+    RequestBatches { parts, places }: &RequestBatches,
     results: Vec<(Partition, PartResult)>,
     has_key: bool,
 ) -> Result<AppendedRecords, ErrorReply> {

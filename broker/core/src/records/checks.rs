@@ -1,23 +1,34 @@
-//! The checks that records pass on their way into a log and out of it, whatever their protocol.
+//! Records reach a log from many sources, and no source may bypass permissions or limits. So this module has
+//! the checks that records pass on their way into a log and out of it, whatever their protocol.
 //!
-//! Each batch passes [`Records::destination`] and [`Records::permitted`] right before its proposal.
-//! It needs `write` on the channel, and more by its source:
+//! Each batch passes [`Records::destination`] and [`Records::permitted`] right before its proposal. Its
+//! client always needs `write` on the channel. The source of the batch decides whether the limits of the
+//! channel apply, such as the largest batch and the allowed timestamps:
 //!
-//! | source | limits of the channel | further permission |
+//! | source of the batch | do the limits of the channel apply? | further permission |
 //! |---|---|---|
-//! | a producer: Kafka, native, HTTP | hold | |
-//! | an import | hold | `alter-configs` on the channel for what only a setting could cause: times that the node has not stamped |
-//! | | | `alter` on the cluster for what can stop readers: transactions, and header keys that are no text |
-//! | | | the same for gaps: no node can verify the chain that such a batch names, and other copies rely on it |
-//! | | | the same for every copy into an encrypted channel (`super::copy_keys`) |
-//! | dead letters | hold, but not that of size if their principal could raise it | the queue checks those of its principal |
-//! | a restore | do not hold, because the source has acknowledged the records | `alter` on the cluster |
+//! | a producer: Kafka, native, HTTP | They apply. | None is needed. |
+//! | an import, which copies records from elsewhere | They apply. | It depends on the batch: see below. |
+//! | dead letters, the notices of records that a work queue has given up | They apply. A single letter may exceed the size limit if the principal that chose the channel could raise that limit. | The request needs `alter` on the cluster, which the nodes have. Before it, the queue checks the permissions of that principal. |
+//! | a restore from a backup | They do not apply, because these records were already acknowledged. | It needs `alter` on the cluster. Without that permission, it counts as an import. |
 //!
-//! A mirrored channel takes none of them, and a read-only one only a restore. So no producer gets between its batches.
+//! An import keeps the times of its records. So in a channel that stamps append times, it needs
+//! `alter-configs` on the channel, or `alter` on the cluster. An import needs `alter` on the cluster in these
+//! cases:
 //!
-//! All protocols share the buckets of the quotas. A request that has arrived completely waits in
-//! [`Access::within_quota`](crate::Access::within_quota).
-//! Streams of batches and fetches ask a [`Meter`](crate::Meter) before they take memory.
+//! - The batch could stop readers: it belongs to a transaction, or has a header key that is not UTF-8.
+//!
+//! - Records are missing in the batch or before it. The request then states the *chain*, the running hash of
+//!   the log's history. No node can verify that value, and other copies rely on it.
+//!
+//! - The channel is encrypted (`super::copy_keys`).
+//!
+//! A mirrored channel (a copy of another cluster's topic) accepts none of these sources, and a read-only
+//! channel accepts only a restore. So no producer can write between the batches of a mirror or a restore.
+//!
+//! Quotas limit the bytes per second of a client, and all protocols count against the same quota. A request
+//! that has arrived completely waits in [`Access::within_quota`](crate::Access::within_quota). Streams of
+//! batches and fetches ask a [`Meter`](crate::Meter) before they take memory.
 //!
 //! Not here: the format of a batch, and each single limit (`super::batches`).
 
@@ -31,7 +42,7 @@ use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 
 use super::Records;
-use super::batches::{Checked, unchanged, validated};
+use super::batches::{CheckedBatch, unchanged, validated};
 use super::encryption::Encryptor;
 use crate::error::BrokerError;
 use crate::place;
@@ -40,7 +51,8 @@ use crate::place;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum BatchSource {
     Producer,
-    /// A producer with an idempotency key. Only a read-only log itself knows whether it has the batch already.
+    /// A producer with an idempotency key. Its batch is proposed even to a read-only log, because only apply
+    /// knows whether it repeats a stored batch.
     Repeatable,
     Letters {
         exceeds_limit: bool,
@@ -72,7 +84,8 @@ impl Destination {
 }
 
 impl Records<'_> {
-    /// Checks that the client may append to `log` on this node. That then holds for all logs with its channel and its group.
+    /// Checks that the client may append to `log` on this node. That then holds for all logs with its channel
+    /// and its raft group.
     pub(super) fn destination(self, log: LogId) -> Result<Destination, BrokerError> {
         let handle = self.context.attached()?;
         self.context.check_log(Operation::Write, log)?;
@@ -87,7 +100,7 @@ impl Records<'_> {
     pub(super) fn permitted(
         self,
         &Destination { append_time, ref catalogue, log, .. }: &Destination,
-        batch: Checked,
+        batch: CheckedBatch,
         source: BatchSource,
     ) -> Result<Batch, BrokerError> {
         let is_administrator = || self.context.may(Operation::Alter, ResourceKind::Cluster, "");

@@ -1,14 +1,21 @@
-//! Reading committed records: the node replaces each aborted batch, so no client has to filter.
+//! A reader of committed records must not see aborted transactions. In Kafka, each client filters them out
+//! itself ([KIP-98]). Here the node replaces each aborted batch by an abort marker at its last offset, so no
+//! client has to filter.
 //!
-//! A batch of a transaction is served only if its outcome is proven ([`tidelog_engine::transactions`]). For old batches
-//! of a log with many aborts, that needs a search of the segments behind them, on this node or in the archive. The node
-//! keeps recent searches, so a reader that continues finds its outcomes, and a search that takes longer than one
-//! fetch goes on in the next.
+//! The node serves a batch of a transaction only if it knows that the transaction has committed
+//! ([`tidelog_engine::transactions`]). A log keeps only a limited number of aborts in memory. For an older
+//! batch, the node must search the later segments for the end of the transaction, on its disk or in the
+//! archive (the copy of the log in an object store). The node keeps recent searches. So a reader that
+//! continues finds the outcomes again, and a search that takes longer than one fetch continues in the next
+//! fetch.
+//!
+//! [KIP-98]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-98+-+Exactly+Once+Delivery+and+Transactional+Messaging
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use tidelog_engine::log::{LogReader, Visible};
+use parking_lot::Mutex;
+use tidelog_engine::log::{LogReader, Visibility};
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::Outcomes;
 use tidelog_messages::protocol::Isolation;
@@ -19,7 +26,6 @@ use tidelog_wire::records::{TransactionEnd, instead_of_aborted};
 use super::Records;
 use crate::effects::Deadline;
 use crate::error::BrokerError;
-use crate::mutex::Mutex;
 
 /// Bytes that one step of a search reads.
 const STEP_BYTES: usize = 4 << 20;
@@ -27,10 +33,10 @@ const STEP_BYTES: usize = 4 << 20;
 const SEARCHES_KEPT: usize = 256;
 
 /// Where a log ends for a reader with this `isolation`.
-pub(crate) const fn visible_to(isolation: Isolation) -> Visible {
+pub(crate) const fn visible_to(isolation: Isolation) -> Visibility {
     match isolation {
-        Isolation::Uncommitted => Visible::Appended,
-        Isolation::Committed => Visible::Stable,
+        Isolation::Uncommitted => Visibility::Appended,
+        Isolation::Committed => Visibility::Stable,
     }
 }
 
@@ -64,7 +70,7 @@ impl Searches {
 
 /// What [`Records::hide_aborted`] has done.
 #[derive(Debug, Default)]
-pub(super) struct Hidden {
+pub(super) struct HidingOutcome {
     /// The highest offset at which a replacement begins.
     pub(super) gap_to: Offset,
     /// The producer and the offset of the first batch whose outcome is not proven. The batches from there on were removed.
@@ -72,8 +78,8 @@ pub(super) struct Hidden {
 }
 
 impl Records<'_> {
-    /// Replaces the aborted ones of consecutive `batches` of a log. Cuts them off at the first batch whose outcome is not
-    /// proven by the deadline.
+    /// Replaces the aborted batches among consecutive `batches` of a log. Cuts the list off at the first
+    /// batch whose outcome is not proven by the deadline.
     ///
     /// Fails only if no batch is left, because the search cannot read the log.
     pub(super) async fn hide_aborted(
@@ -81,8 +87,8 @@ impl Records<'_> {
         reader: &LogReader,
         batches: &mut Vec<Bytes>,
         deadline: Deadline,
-    ) -> Result<Hidden, BrokerError> {
-        let mut hidden = Hidden::default();
+    ) -> Result<HidingOutcome, BrokerError> {
+        let mut hidden = HidingOutcome::default();
         let mut known = None::<Outcomes>;
         let mut proven = 0;
         for batch in batches.iter_mut() {

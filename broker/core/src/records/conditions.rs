@@ -1,12 +1,15 @@
-//! A writer wants its batch stored only if nobody else has written. The broker finds the end that the batch expects, and puts it
-//! into the raft entry. Apply compares it with the log, so the condition holds through changes of the leader.
+//! A writer wants its batch stored only if nobody else has written. The broker finds the offset at which the
+//! batch expects the log to end, and puts that offset into the raft entry. Each replica compares it with the
+//! log when it applies the entry, so the condition holds through changes of the leader.
 //!
-//! A Kafka client names offsets in headers of its records. Other applications pass on headers that they do not know, so these
-//! count only in a channel with `conditional.append.enable`. The catalogue of a leader may not have that setting yet. So the leader
+//! A Kafka client names offsets in headers of its records. Other applications pass on headers that they do
+//! not know, so these headers count only in a channel with `conditional.append.enable`. The leader's copy of
+//! the catalogue (the replicated channels and their settings) may not have that setting yet. So the leader
 //! catches up before it ignores such a header.
 //!
-//! No other protocol looks at these headers. So mirrors, imports, restores and dead letters copy them like any other. Only
-//! `copy-tail` uses Kafka's protocol, and the front-end knows it by its client id.
+//! No other protocol looks at these headers. So mirrors, imports, restores and dead letters copy them like
+//! any other. Of these, only `tidelog mirror copy-tail` writes with Kafka's protocol. The front-end
+//! recognizes its client id, and ignores the headers for it.
 //!
 //! Not here: reading the headers ([`HeaderCondition`]), and the test itself ([`Command::AppendIf`](tidelog_state::command::Command)).
 
@@ -14,7 +17,7 @@ use tidelog_messages::protocol::Condition;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::records::{EXPECTED_OFFSET, HeaderCondition};
 
-use super::batches::Checked;
+use super::batches::CheckedBatch;
 use super::{Records, unanswered};
 use crate::error::{BrokerError, not_ready};
 
@@ -37,7 +40,7 @@ impl Records<'_> {
     pub(super) async fn expected_end(
         self,
         log: LogId,
-        batch: &Checked,
+        batch: &CheckedBatch,
         condition: Option<Condition>,
         freshness: &mut Freshness,
     ) -> Result<Option<Offset>, BrokerError> {

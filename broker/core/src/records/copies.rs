@@ -1,11 +1,13 @@
-//! Proposes what a mirror has fetched. Each mirror has the share of one principal, so it cannot crowd producers out.
+//! A mirror copies the topics of another cluster. It must store the batches that it has fetched, but must not
+//! crowd producers out. This module proposes these batches. Each mirror may fill only as much of the node's
+//! queue of appends as one client may (`super::budget`).
 
 use bytes::Bytes;
 use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::{Operation, Principal};
 use tidelog_messages::protocol::Traffic;
 use tidelog_state::command::Command;
-use tidelog_state::mirrors::Fetched;
+use tidelog_state::mirrors::SourceFetch;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::LogId;
@@ -27,7 +29,7 @@ impl Records<'_> {
         self,
         mirror: &str,
         log: LogId,
-        fetched: Fetched,
+        fetched: SourceFetch,
         batches: Bytes,
         records: u64,
     ) -> Result<Outcome, BrokerError> {
@@ -81,6 +83,6 @@ impl Records<'_> {
         if is_small {
             return encrypting.await;
         }
-        self.context.effects().blocking(encrypting).await.map_err(|_| not_ready!("log {log}"))?
+        self.context.effects().blocking(encrypting).await.map_err(|_| not_ready!("{log:#}"))?
     }
 }

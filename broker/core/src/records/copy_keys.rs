@@ -1,13 +1,18 @@
-//! Restores and imports in a cluster that encrypts. No copy leaves a plain record there.
+//! A restore or an import may bring plain or encrypted batches, but it must leave no plain record in a
+//! cluster that encrypts. Each copy also carries a *chain*, the running hash of the log's history. The leader
+//! normally verifies the chain, but an administrator may state the value instead. The leader treats each
+//! batch as follows:
 //!
-//! | the batch of a `Copy` or an `Import` | the leader |
+//! | the batch of a restore or an import | the leader |
 //! |---|---|
-//! | is encrypted | decrypts it for the checks of every copy, and stores it as it came |
-//! | is encrypted and in a transaction, and an `Import` names its chain | encrypts it again without the mark of the transaction |
-//! | is plain | encrypts it. The request must name the chain, because the client cannot compute that of the ciphertext |
+//! | is encrypted | decrypts it to run the usual checks, and stores the encrypted bytes as they came |
+//! | is encrypted, belongs to a transaction, and comes from an import that states the chain | removes the transactional flag, and encrypts the batch again |
+//! | is plain | encrypts it. The request must state the chain, because the client cannot compute the chain of the ciphertext |
 //!
-//! Only an administrator may send ciphertext or a wrapped key. Otherwise a writer with a stolen disk could have the records of
-//! any channel decrypted in its own. A key counts only in a channel that has adopted it.
+//! Only an administrator may send ciphertext or a wrapped key (a channel's key, encrypted with a master key).
+//! Otherwise a writer with a stolen disk could copy the records of any channel into its own channel, and read
+//! them decrypted there. A key is valid only in a channel that has *adopted* it: an administrator has added
+//! the wrapped key to that channel.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +26,7 @@ use tidelog_wire::ids::{Chain, LogId};
 use tidelog_wire::keys::{KeyId, MasterKeyId};
 
 use super::Records;
-use super::batches::{Checked, refusal};
+use super::batches::{CheckedBatch, refusal};
 use super::checks::{BatchSource, Destination};
 use crate::error::{BrokerError, invalid_request, not_ready};
 
@@ -32,7 +37,7 @@ const ITEMS_MAX: usize = 1024;
 
 /// The batch of a copy after its verification.
 pub(super) struct CheckedCopy {
-    plain: Checked,
+    plain: CheckedBatch,
     /// The encrypted bytes, if they are stored as they came.
     unchanged: Option<Bytes>,
 }
@@ -54,7 +59,7 @@ impl Records<'_> {
                 check_count(chains.len())?;
                 let append = keyring.wait_for_append_key(log, within).await?;
                 let first = append.as_ref().and_then(|append| append.first.iter().next());
-                let first = first.ok_or_else(|| not_ready!("the first key of log {log}"))?;
+                let first = first.ok_or_else(|| not_ready!("the first key of {log:#}"))?;
                 Ok(Answer::KeyedChains(chains.into_iter().map(|chain| keyed(first, chain)).collect()))
             }
         }
@@ -96,7 +101,7 @@ impl Records<'_> {
             BatchSource::Import { has_gaps: true } | BatchSource::Restore { has_gaps: true }
         );
         if !self.takes_batches(log) {
-            return CheckedCopy { plain: Checked::skipped(), unchanged: None };
+            return CheckedCopy { plain: CheckedBatch::skipped(), unchanged: None };
         }
 
         let opened = match key_id(&batch) {
@@ -107,7 +112,7 @@ impl Records<'_> {
             Ok((plain, unchanged)) => {
                 CheckedCopy { plain: self.check_copy(plain, has_gaps).await, unchanged }
             }
-            Err(error) => CheckedCopy { plain: Checked::refused(error), unchanged: None },
+            Err(error) => CheckedCopy { plain: CheckedBatch::refused(error), unchanged: None },
         }
     }
 

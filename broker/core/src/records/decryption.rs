@@ -1,16 +1,22 @@
-//! The one place that decrypts records. Fetches, searches, queues and dead letters all read through `super::fetch`.
+//! Logs may store encrypted batches, but readers need plain records. This module decrypts the batches that
+//! readers get. Fetches, searches, queues and dead letters all reach it through `super::fetch`.
 //!
-//! 1. The thread that has read and verified stored batches decrypts them, with the keys of their own channel only.
-//! 2. A read ends before a batch that it cannot decrypt, and the next one fails there. No reader gets that batch or passes it.
-//! 3. A key counts as unknown only after the node has confirmed its catalogue, which may lag behind the log.
+//! 1. The thread that has read and verified stored batches decrypts them, only with the keys of their own
+//!    channel.
+//! 2. A read ends before a batch that it cannot decrypt, and the next read fails at that batch. No reader
+//!    gets the batch or skips it.
+//! 3. The catalogue (the cluster's replicated metadata) lists the keys, and this node's copy may lag behind
+//!    the log. So a key counts as unknown only after a majority has confirmed that this copy is current.
 //!
-//! Neither failure is damage: the checksums hold, so nothing is marked or repaired.
+//! Neither an unknown key nor a failed decryption is damage: the checksums hold, so the node neither marks
+//! the batch as damaged nor repairs it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use tidelog_engine::encryption::{ChannelKeys, KeyError};
 use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
 use tidelog_node::keys::KeysError;
@@ -22,9 +28,8 @@ use super::fetch::range_of;
 use crate::context::CURRENT_MAX;
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
-use crate::mutex::Mutex;
 
-/// The verdict shows a wrong tag for this long after a read has met it.
+/// `tidelog health` shows a batch with a wrong authentication tag for this long after a read has met it.
 const REPORTED_FOR: Duration = Duration::from_secs(600);
 
 /// The last batch with a wrong tag in each log of this node.
@@ -83,8 +88,8 @@ impl Records<'_> {
         Ok(reader.with_cipher(Arc::new(keys)))
     }
 
-    /// Lets the client retry if a key was only missing in an old catalogue. Otherwise notes the failure for the verdict.
-    /// `deadline` begins as `None`, and limits the waits for all logs of a request.
+    /// Lets the client retry if a key was only missing in an old catalogue. Otherwise notes the failure for
+    /// `tidelog health`. `deadline` begins as `None`, and limits the waits for all logs of a request.
     pub(super) async fn confirm_undecryptable(
         self,
         error: &mut BrokerError,
@@ -106,7 +111,7 @@ impl Records<'_> {
                 );
             // The keys of a deleted channel go before its logs.
             if !is_unknown || crate::place::group_of(&handle.catalogue(), log).is_err() {
-                *error = not_ready!("key {key} of log {log}");
+                *error = not_ready!("key {key} of {log:#}");
             }
         }
     }

@@ -1,24 +1,32 @@
-//! A batch is a duplicate only if it has the records that the log has stored for it.
+//! When a replica applies a batch, it recognizes a retry by its producer, epoch and sequence numbers
+//! ([KIP-98]). But some clients reuse these numbers for other records after a failed send. Acknowledging such
+//! a batch as a duplicate would lose its records.
 //!
-//! Apply knows a batch by its producer, epoch and sequence numbers. Some clients give these numbers to other records after a
-//! failed send. An acknowledgement would then drop those records. So the node that has proposed a duplicate reads the stored
-//! batch before it answers. The read is outside of apply, and changes no replicated state.
+//! So the node that has proposed a duplicate reads the stored batch, and compares the records before it
+//! answers. The read happens outside of apply, and changes no replicated state.
 //!
 //! | the stored records | the answer |
 //! |---|---|
 //! | have the same keys and values. Times, headers and compression may differ | the duplicate is acknowledged |
-//! | were removed by compaction, retention or a trim | the same. The records that are left must be equal |
+//! | were removed by compaction, retention or a trim | the duplicate is acknowledged if the records that are left are equal |
 //! | have another key or value | [`BrokerError::OtherRecords`] |
 //! | cannot be read in time | [`BrokerError::RetryUnverified`]: the client retries |
 //!
-//! This replica has applied the duplicate, so it has applied the original too, whichever leader has proposed that. The read is
-//! an ordinary one, which decrypts and asks the archive. It has the permissions of the node, because a producer need not read.
+//! This replica has applied the duplicate, so it has applied the original too, whichever leader has proposed
+//! the original. The read is an ordinary read, which decrypts and asks the archive. It has the permissions of
+//! the node, because a producer may lack the permission to read.
 //!
-//! A batch that a mirror, a restore or a recovery has stored names no owner. So apply demands the same bytes from its retry, and
-//! refuses others. The node then compares the records too. This batch may be another principal's, so none of them may be missing.
+//! A log normally remembers the *owner* of a producer's batches: the principal that has sent them. A batch
+//! that a mirror, a restore or a recovery has stored has no owner. So apply accepts only a retry with the
+//! same bytes, and refuses other bytes. After such a refusal, the node compares the records too, and
+//! acknowledges the retry if they are equal. The stored batch may belong to another principal, so in this
+//! case no record may be missing.
 //!
-//! Not here: batches whose duplicates are recognized otherwise. Apply compares the hash of a request with an idempotency key,
-//! and the chain of a copy. A repeated batch of dead letters may differ, and its queue reads the stored one.
+//! Not here: batches whose duplicates are recognized otherwise. Apply compares the hash of a request with an
+//! idempotency key, and the chain (the running hash of the log) of a restored or imported batch. A repeated
+//! batch of dead letters may differ, and its queue reads the stored batch.
+//!
+//! [KIP-98]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-98+-+Exactly+Once+Delivery+and+Transactional+Messaging
 
 use std::ops::Range;
 use std::time::Duration;
@@ -32,8 +40,8 @@ use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::records;
 
 use super::Records;
-use super::fetch::{FetchLimits, Fetched, LogFetch, NoBudget, range_of};
-use super::produce::Acknowledged;
+use super::fetch::{FetchLimits, FetchedBatches, LogFetch, NoBudget, range_of};
+use super::produce::AcknowledgedBatch;
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
 
@@ -46,7 +54,7 @@ struct Retry {
     log: LogId,
     /// Not encrypted.
     batch: Bytes,
-    /// Those of the stored batch.
+    /// The offsets of the stored batch.
     offsets: Range<Offset>,
 }
 
@@ -56,9 +64,9 @@ impl Records<'_> {
         self,
         log: LogId,
         batch: Bytes,
-        applied: Result<Acknowledged, BrokerError>,
+        applied: Result<AcknowledgedBatch, BrokerError>,
         deadline: Deadline,
-    ) -> Result<Acknowledged, BrokerError> {
+    ) -> Result<AcknowledgedBatch, BrokerError> {
         match applied {
             Ok(found) => self.confirm_duplicate(log, batch, found, deadline).await.map(|()| found),
             Err(refusal) => self.find_copy(log, batch, deadline).await?.ok_or(refusal),
@@ -70,7 +78,7 @@ impl Records<'_> {
         self,
         log: LogId,
         batch: Bytes,
-        found: Acknowledged,
+        found: AcknowledgedBatch,
         deadline: Deadline,
     ) -> Result<(), BrokerError> {
         if seeded!(AckOtherRecords) {
@@ -90,7 +98,7 @@ impl Records<'_> {
         log: LogId,
         batch: Bytes,
         deadline: Deadline,
-    ) -> Result<Option<Acknowledged>, BrokerError> {
+    ) -> Result<Option<AcknowledgedBatch>, BrokerError> {
         // This fails for the batch of a transaction. No transaction continues a copy.
         let Ok(plain) = Batch::parse_stored(batch.clone(), BatchLimits::CAP, false) else { return Ok(None) };
         let known = self.context.attached()?.readers().copy_with_other_hash(log, self.context.owner, &plain);
@@ -99,7 +107,13 @@ impl Records<'_> {
         };
         let retry = Retry { log, batch, offsets: base_offset..last_offset.plus(1) };
         let is_same = self.in_turn(log, deadline, self.has_all_records(retry, deadline)).await?;
-        Ok(is_same.then_some(Acknowledged { base_offset, last_offset, chain, append_time, duplicate: true }))
+        Ok(is_same.then_some(AcknowledgedBatch {
+            base_offset,
+            last_offset,
+            chain,
+            append_time,
+            duplicate: true,
+        }))
     }
 
     /// Runs one of the few comparisons that may run at a time. After any failure, the client must retry.
@@ -170,13 +184,13 @@ impl Records<'_> {
     }
 
     /// The first batch from `offset` on. This node may have lost its leadership since it has applied the duplicate.
-    async fn read_stored(self, log: LogId, offset: Offset) -> Result<Fetched, BrokerError> {
+    async fn read_stored(self, log: LogId, offset: Offset) -> Result<FetchedBatches, BrokerError> {
         let own = self.context.for_caller(None, None, None);
         let request =
             LogFetch { log, offset, bytes_max: 1, any_replica: true, isolation: Isolation::Uncommitted };
         let limits = FetchLimits { bytes_min: 1, bytes_max: 1, wait: Duration::ZERO };
         let mut fetched = self.shared.serve(&own).read_logs(&[request], limits, &mut NoBudget).await;
-        fetched.pop().unwrap_or_else(|| Err(not_ready!("log {log}")))
+        fetched.pop().unwrap_or_else(|| Err(not_ready!("{log:#}")))
     }
 
     /// Both batches may be compressed, so this takes one of the threads that verify batches.

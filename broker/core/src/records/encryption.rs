@@ -1,13 +1,20 @@
-//! The one place that encrypts new records: on the leader, after the last change of the header and right before the proposal.
+//! In an encrypted channel, no plain record may reach a raft entry or a segment. So the leader encrypts each
+//! new batch after the last change of its header, right before the proposal. This module does that for
+//! producers, mirrors and dead letters. Control batches and batches without records stay plain.
 //!
-//! 1. The keyring of the node says once for each run whether its channel encrypts, and with which key.
-//! 2. Each batch gets a random salt. If it has a producer, the last four bytes are a keyed checksum of its records, by which
-//!    apply recognizes a retry.
-//! 3. A network thread encrypts small batches itself. Large ones are encrypted in advance on another thread.
+//! 1. Once for the batches that are proposed together, the node's keyring (its store of keys) says whether
+//!    the channel encrypts, and with which key.
+//! 2. Each batch gets a random salt. If the batch has a producer, the last four bytes of the salt are a keyed
+//!    checksum of its records. Two attempts of a batch have different ciphertexts, so the replicas recognize
+//!    a retry by that checksum.
+//! 3. The network thread usually encrypts the batches itself. Another thread encrypts the large batches of a
+//!    large request in advance, so that they delay no other connection. That is not possible if the channel
+//!    stamps append times, because the time is a part of the ciphertext.
 //!
 //! Limits, quotas, shares and counters see the plain size.
 //!
-//! Not here: reading (`super::decryption`), and the cipher ([`tidelog_engine::encryption`]).
+//! Not here: reading (`super::decryption`), restores and imports (`super::copy_keys`), and the cipher
+//! ([`tidelog_engine::encryption`]).
 
 use std::sync::Arc;
 
@@ -25,16 +32,16 @@ use tidelog_wire::limits::{KIB, MIB};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Records;
-use super::batches::Checked;
+use super::batches::CheckedBatch;
 use super::checks::BatchSource;
-use super::produce::{Acknowledged, Append};
+use super::produce::{AcknowledgedBatch, Append};
 use crate::effects::{Deadline, Random};
 use crate::error::{BrokerError, not_ready};
 use crate::place;
 
 /// A network thread encrypts all batches of a request up to this size.
 const INLINE_REQUEST_BYTES_MAX: usize = 2 * MIB;
-/// In a larger request, it encrypts those for which a change of the thread would cost more.
+/// In a larger request, it encrypts batches up to this size, because a change of the thread would cost more.
 const INLINE_BATCH_BYTES_MAX: usize = 128 * KIB;
 
 /// Makes the stored bytes of new batches for one channel.
@@ -43,7 +50,7 @@ pub(crate) struct Encryptor(Option<(AppendKey, Arc<dyn Random>)>);
 
 /// A batch that has passed the checks of its channel, and was encrypted on another thread.
 #[derive(Clone)]
-pub(super) struct Encrypted {
+pub(super) struct PreEncryptedBatch {
     pub(super) key: KeyId,
     pub(super) plain: BatchHeader,
     pub(super) stored: Bytes,
@@ -73,7 +80,11 @@ impl Encryptor {
     }
 
     /// As [`Encryptor::encrypt`]. Uses the work done in `advance` on this batch, unless the key or the header has changed since.
-    pub(super) fn stored(&self, batch: Batch, advance: Option<Box<Encrypted>>) -> Result<Bytes, BrokerError> {
+    pub(super) fn stored(
+        &self,
+        batch: Batch,
+        advance: Option<Box<PreEncryptedBatch>>,
+    ) -> Result<Bytes, BrokerError> {
         match (self.key(), advance) {
             (None, _) => Ok(batch.into_bytes()),
             (Some(key), Some(done)) if done.key == key.id() && done.plain == *batch.header() => {
@@ -145,9 +156,9 @@ impl Records<'_> {
     async fn encrypt_on_thread(
         self,
         log: LogId,
-        batch: Checked,
+        batch: CheckedBatch,
         deadline: Deadline,
-    ) -> Option<Box<Encrypted>> {
+    ) -> Option<Box<PreEncryptedBatch>> {
         // The append time is a part of the ciphertext, and is known only at the proposal.
         let to = self.destination(log).ok().filter(|to| !to.stamps_append_time())?;
         let key = to.encryptor.key()?.id();
@@ -156,7 +167,7 @@ impl Records<'_> {
         let encrypting = self.context.effects().blocking(async move {
             let _turn = turn;
             let stored = to.encryptor.encrypt(batch.as_ref()).ok()?;
-            Some(Box::new(Encrypted { key, plain: *batch.header(), stored }))
+            Some(Box::new(PreEncryptedBatch { key, plain: *batch.header(), stored }))
         });
         encrypting.await.ok()?
     }
@@ -167,7 +178,7 @@ impl Records<'_> {
         log: LogId,
         records: &Bytes,
         transaction: Option<(GroupId, &Transaction)>,
-        result: &mut Result<Acknowledged, BrokerError>,
+        result: &mut Result<AcknowledgedBatch, BrokerError>,
     ) {
         if matches!(result, Err(BrokerError::OutOfOrderSequence { .. }))
             && self.encrypts()
@@ -177,7 +188,7 @@ impl Records<'_> {
         {
             let RecordedBatch { base_offset, last_offset, chain, append_time, .. } = known;
             self.context.counts().append_duplicates.inc();
-            *result = Ok(Acknowledged { base_offset, last_offset, chain, append_time, duplicate: true });
+            *result = Ok(AcknowledgedBatch { base_offset, last_offset, chain, append_time, duplicate: true });
         }
     }
 

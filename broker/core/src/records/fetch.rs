@@ -1,22 +1,25 @@
-//! Fetch: committed batches of one or several logs, as their producers sent them.
+//! A consumer wants new records from one or many logs with little delay, and the node must serve many
+//! consumers with bounded memory. A *fetch* returns batches that raft has committed, as their producers sent
+//! them. A reader of committed transactions gets no aborted records (`super::committed`).
 //!
-//! - The response has whole batches only. The first one may exceed every limit, so that a client
-//!   with small limits still advances.
-//! - A fetch that finds too few bytes waits until the logs have enough together. It never polls. An
-//!   error of one log ends the wait.
-//! - The logs are read in the order of the request. The caller changes that order from fetch to
-//!   fetch, so that no log starves behind a busy one.
-//! - The caller's thread never waits for the disk. It takes only new batches, from the engine's tail cache.
-//! - A request may name thousands of idle logs. So the permission is checked once for the logs of a
-//!   channel, and the leader once for each group.
+//! - The response has only whole batches. The first batch may exceed every limit, so that a client with small
+//!   limits still advances (KIP-74).
+//! - A fetch that finds too few bytes waits until the logs together have enough, or until its time is over.
+//!   It never polls. An error of one log ends the wait.
+//! - The logs are read in the order of the request. The caller changes that order from fetch to fetch, so
+//!   that no log starves behind a busy log.
+//! - The caller's thread never waits for the disk. It takes batches only from the *tail cache*, which has the
+//!   newest batches in memory. Another thread reads the rest.
+//! - A request may name thousands of idle logs. So the fetch checks the permission once for each channel, and
+//!   the leader once for each raft group.
 //!
 //! The front-end bounds the memory of all responses with a [`ResponseBudget`]:
 //!
 //! 1. A fetch reserves what the budget can spare, reads that much, and keeps what it has read.
 //! 2. Its first batch may be larger. The fetch keeps it if the budget has the difference at once. Otherwise it drops the
 //!    batch, waits for exactly that size, and reads again. So a fetch waits only for memory that it needs.
-//! 3. While it waits for records or for the archive, it holds only its batches. It stops waiting for more records if another
-//!    fetch needs their memory.
+//! 3. While it waits for records or for the archive (old segments in an object store), it holds only the
+//!    memory of its batches. It stops waiting for more records if another fetch needs their memory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,9 +42,9 @@ use tidelog_wire::lengths::wide;
 use tokio::sync::Notify;
 
 use super::Records;
-use super::committed::{Hidden, visible_to};
+use super::committed::{HidingOutcome, visible_to};
 use super::decryption::{decrypt, decrypt_copies, encrypted_bytes};
-use crate::effects::{Deadline, Later};
+use crate::effects::{BoxedFuture, Deadline};
 use crate::error::{BrokerError, not_ready};
 use crate::place;
 
@@ -58,7 +61,7 @@ const DECRYPTED_HERE_BYTES_MAX: usize = 256 << 10;
 
 /// What a fetch has read from one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fetched {
+pub struct FetchedBatches {
     /// First offset that is not committed yet, as far as this node knows.
     pub high_watermark: Offset,
     /// First offset of the oldest open transaction, or else the high watermark.
@@ -134,7 +137,7 @@ impl Records<'_> {
         self,
         request: &FetchRequest,
         budget: &mut impl ResponseBudget,
-    ) -> Result<Fetched, BrokerError> {
+    ) -> Result<FetchedBatches, BrokerError> {
         let size = |bytes: u32| usize::try_from(bytes).unwrap_or(usize::MAX).max(1);
         let bytes_min = size(request.min_bytes);
         let bytes_max = size(request.max_bytes);
@@ -160,7 +163,7 @@ impl Records<'_> {
         requests: &[LogFetch],
         limits: FetchLimits,
         budget: &mut impl ResponseBudget,
-    ) -> Vec<Result<Fetched, BrokerError>> {
+    ) -> Vec<Result<FetchedBatches, BrokerError>> {
         let fetched = self.read_logs(requests, limits, budget).await;
         self.context.counts().fetches.inc();
         for (request, fetched) in requests.iter().zip(&fetched) {
@@ -175,7 +178,7 @@ impl Records<'_> {
         requests: &[LogFetch],
         limits: FetchLimits,
         budget: &mut impl ResponseBudget,
-    ) -> Vec<Result<Fetched, BrokerError>> {
+    ) -> Vec<Result<FetchedBatches, BrokerError>> {
         let handle = match self.context.open() {
             Ok(handle) => handle,
             Err(error) => return vec![Err(error); requests.len()],
@@ -204,7 +207,7 @@ impl Records<'_> {
     }
 
     /// Checks the permission and the leader of a log, unless an earlier log of the request has shown them.
-    /// Returns its group, and whether this replica may lack acknowledged records.
+    /// Returns its raft group, and whether this replica may lack acknowledged records.
     async fn check_fetch(
         self,
         request: &LogFetch,
@@ -235,7 +238,7 @@ impl Records<'_> {
         let (group, may_lag) = self.check_fetch(request, checks).await?;
         let open = || {
             let open = checks.handle.readers().reader_with_marks(log);
-            open.ok_or_else(|| not_ready!("log {log}"))
+            open.ok_or_else(|| not_ready!("{log:#}"))
         };
         let (mut reader, mut marks) = open()?;
 
@@ -283,13 +286,13 @@ impl Records<'_> {
         parts: Vec<Result<Part, BrokerError>>,
         limits: FetchLimits,
         budget: &mut impl ResponseBudget,
-    ) -> Vec<Result<Fetched, BrokerError>> {
+    ) -> Vec<Result<FetchedBatches, BrokerError>> {
         let deadline = self.context.effects().after(limits.wait.min(self.context.limits().fetch_wait));
         let bytes_max = limits.bytes_max.min(self.context.limits().fetch_bytes);
         let bytes_min = limits.bytes_min.min(bytes_max).min(USUAL_BATCH_BYTES);
         let mut gone = self.gone(parts.iter().flatten().map(|part| (part.log, part.group)).collect());
         let mut stopped = self.context.stopped();
-        let mut gathering = Gathering { parts, bytes: 0, bytes_max, full: false };
+        let mut gathering = FetchedParts { parts, bytes: 0, bytes_max, full: false };
         let mut has_news = gathering.is_behind();
 
         loop {
@@ -297,7 +300,7 @@ impl Records<'_> {
                 let before = gathering.bytes;
                 gathering = self.read_more(gathering, bytes_max, deadline, budget).await;
                 if before > 0 && gathering.bytes == before {
-                    // The news is not for this response: its part is full, or its log has an error.
+                    // The new records are not for this response: its part is full, or its log has an error.
                     break;
                 }
             }
@@ -321,7 +324,7 @@ impl Records<'_> {
 
     /// A search may wait for the archive. So a large response gives it only [`CACHE_WAIT`]. If that proves none
     /// of its batches, it frees the memory and searches on, for the next fetch.
-    async fn hide_all_aborted(self, gathering: &mut Gathering, budget: &mut impl ResponseBudget) {
+    async fn hide_all_aborted(self, gathering: &mut FetchedParts, budget: &mut impl ResponseBudget) {
         let effects = self.context.effects();
         let is_large = gathering.bytes > USUAL_BATCH_BYTES;
         let deadline = effects.after(if is_large { CACHE_WAIT } else { SEARCH_MAX });
@@ -332,10 +335,10 @@ impl Records<'_> {
             let Ok(part) = slot else { continue };
             let hidden = match part.isolation {
                 Isolation::Committed => self.hide_aborted(&part.reader, &mut part.batches, deadline).await,
-                Isolation::Uncommitted => Ok(Hidden::default()),
+                Isolation::Uncommitted => Ok(HidingOutcome::default()),
             };
             match hidden {
-                Ok(Hidden { gap_to, unproven }) => {
+                Ok(HidingOutcome { gap_to, unproven }) => {
                     part.gap_to = part.gap_to.max(gap_to);
                     part.next = unproven.map_or(part.next, |(_, base)| base.max(part.first));
                     is_empty &= part.batches.is_empty();
@@ -360,9 +363,9 @@ impl Records<'_> {
         }
     }
 
-    /// Completes once one of the logs is deleted, or has left its group. Its files stay until the next
+    /// Completes once one of the logs is deleted, or has left its raft group. Its files stay until the next
     /// checkpoint, so a waiting reader learns of it much later.
-    fn gone(self, logs: Vec<(LogId, GroupId)>) -> Later<()> {
+    fn gone(self, logs: Vec<(LogId, GroupId)>) -> BoxedFuture<()> {
         let catalogue = self.context.attached().map(NodeHandle::watch_catalogue);
         Box::pin(async move {
             if let Ok(mut catalogue) = catalogue {
@@ -381,9 +384,9 @@ impl Records<'_> {
         })
     }
 
-    /// The results for the logs. While the fetch waited, a channel may have been deleted, a group split, or a
-    /// permission withdrawn.
-    fn fetched(self, parts: Vec<Result<Part, BrokerError>>) -> Vec<Result<Fetched, BrokerError>> {
+    /// The results for the logs. While the fetch waited, a channel may have been deleted, a raft group split,
+    /// or a permission withdrawn.
+    fn fetched(self, parts: Vec<Result<Part, BrokerError>>) -> Vec<Result<FetchedBatches, BrokerError>> {
         let catalogue = self.context.attached().map(NodeHandle::catalogue);
         let mut readable = None;
         let result = |part: Result<Part, BrokerError>| {
@@ -401,9 +404,9 @@ impl Records<'_> {
             let high_watermark = reader.end();
             let log_start = marks.log_start(&reader);
 
-            // A restored log can have gaps without a goal.
+            // A restored log can have gaps, although it was never compacted here.
             let compacted_to = marks.goal().keys.max(gap_to);
-            Ok(Fetched {
+            Ok(FetchedBatches {
                 high_watermark,
                 last_stable_offset,
                 log_start,
@@ -431,11 +434,11 @@ impl Records<'_> {
     /// Reads what is there, up to `bytes_max` in all and within the budget. Waits for memory up to the request limit.
     async fn read_more(
         self,
-        mut gathering: Gathering,
+        mut gathering: FetchedParts,
         bytes_max: usize,
         deadline: Deadline,
         budget: &mut impl ResponseBudget,
-    ) -> Gathering {
+    ) -> FetchedParts {
         // A read returns at least one batch, even a larger one.
         let batch_bytes = self.context.limits().batch_bytes.min(USUAL_BATCH_BYTES);
         let mut needed = gathering.bytes;
@@ -475,7 +478,7 @@ impl Records<'_> {
 
     /// Reads the segments. A change of the thread costs more than a small read. So this thread takes the batches that the
     /// tail cache has, and one task reads all the rest. That task takes a turn unless a whole batch `is_reserved`.
-    async fn read_local(self, mut gathering: Gathering, is_reserved: bool) -> Gathering {
+    async fn read_local(self, mut gathering: FetchedParts, is_reserved: bool) -> FetchedParts {
         let count = gathering.parts.len();
         let bytes_max = gathering.bytes_max;
         let node = match self.context.attached() {
@@ -503,12 +506,12 @@ impl Records<'_> {
         self.context.effects().blocking(reading).await.unwrap_or_else(|error| {
             let lost = || Err(not_ready!("a thread for reading ({error})"));
             let parts = std::iter::repeat_with(lost).take(count).collect();
-            Gathering { parts, bytes: 0, bytes_max, full: true }
+            FetchedParts { parts, bytes: 0, bytes_max, full: true }
         })
     }
 }
 
-/// Fails if `log` is deleted, or if the catalogue has it in a later group than `group`.
+/// Fails if `log` is deleted, or if the catalogue has it in a later raft group than `group`.
 fn check_listed(catalogue: &Catalogue, group: GroupId, log: LogId) -> Result<(), BrokerError> {
     let listed = place::group_of(catalogue, log)?;
     if listed <= group { Ok(()) } else { Err(ProposeError::NoLeader { group: listed }.into()) }
@@ -525,7 +528,7 @@ struct Checks<'a> {
     catalogue: Arc<Catalogue>,
     /// The last channel that the client may read.
     readable: Option<Generation>,
-    /// The groups that this node leads.
+    /// The raft groups that this node leads.
     led: BTreeSet<GroupId>,
 }
 
@@ -550,7 +553,7 @@ pub(super) struct Part {
 }
 
 /// What was read from all logs.
-pub(super) struct Gathering {
+pub(super) struct FetchedParts {
     pub(super) parts: Vec<Result<Part, BrokerError>>,
     pub(super) bytes: usize,
     /// The limit of `bytes` for the current read.
@@ -559,7 +562,7 @@ pub(super) struct Gathering {
     pub(super) full: bool,
 }
 
-impl Gathering {
+impl FetchedParts {
     /// Drops the batch that exceeds the limit of the response. It is the only one.
     fn unread(mut self) -> Self {
         for part in self.parts.iter_mut().flatten().filter(|part| !part.batches.is_empty()) {
@@ -595,7 +598,7 @@ impl Gathering {
     }
 
     /// Completes once one of the logs that need no archive has more records.
-    pub(super) fn advanced_here(&self) -> Later<()> {
+    pub(super) fn advanced_here(&self) -> BoxedFuture<()> {
         advanced(self.parts.iter().flatten().filter(|part| !part.is_archived()))
     }
 
@@ -647,7 +650,7 @@ impl Gathering {
     }
 }
 
-fn advanced<'a>(parts: impl Iterator<Item = &'a Part>) -> Later<()> {
+fn advanced<'a>(parts: impl Iterator<Item = &'a Part>) -> BoxedFuture<()> {
     let notify = Arc::new(Notify::new());
     let subscribe = |part: &Part| {
         let notify = Arc::clone(&notify);
@@ -764,9 +767,9 @@ mod tests {
     use super::*;
     use crate::test_node::{CLUSTER, TestNode};
 
-    struct Unlimited;
+    struct UnlimitedBudget;
 
-    impl ResponseBudget for Unlimited {
+    impl ResponseBudget for UnlimitedBudget {
         async fn grow(&mut self, _: usize) {}
 
         fn shrink(&mut self, _: usize) {}
@@ -813,7 +816,7 @@ mod tests {
                 batches,
             };
 
-            let mut budget = Unlimited;
+            let mut budget = UnlimitedBudget;
             let fetching = broker.records().gather(vec![Ok(part)], limits, &mut budget);
             let ending = async {
                 drop(writer);

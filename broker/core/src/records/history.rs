@@ -1,4 +1,7 @@
-//! Lookups in the history of a log: records by time, and ends of leader epochs.
+//! A consumer may want to start at a point in time, or must check that its position survived a change of the
+//! leader (KIP-320). This module searches the history of a log for both: it finds records by time, and the
+//! offset at which a leader epoch ends. A consumer whose position is behind the end of its epoch has read
+//! records that this log does not have.
 
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_messages::access::Operation;
@@ -15,8 +18,8 @@ const COPIED: LeaderEpoch = LeaderEpoch(0);
 const NO_END: Offset = Offset(i64::MAX.unsigned_abs());
 
 impl Records<'_> {
-    /// Returns offset and time of the first record at or after `time`, or `None` if every record is
-    /// older. With `any_replica`, this one may lag without [`Records::catch_up`].
+    /// Returns offset and time of the first record at or after `time`, or `None` if every record is older.
+    /// With `any_replica`, this node's replica answers, which may lag without [`Records::catch_up`].
     pub async fn record_at_time(
         self,
         log: LogId,
@@ -76,7 +79,7 @@ impl Records<'_> {
                 return Ok(if is_here { here.or(archived) } else { archived });
             }
         }
-        Err(not_ready!("the start of log {log}, which moves,"))
+        Err(not_ready!("the start of {log:#}, which moves,"))
     }
 
     /// Below this offset, records may be missing.

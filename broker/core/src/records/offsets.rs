@@ -1,4 +1,7 @@
-//! Lookups of offsets, and the readers of logs.
+//! Clients ask where a log begins and ends, and a replica that lags would give an old answer. This module
+//! looks up offsets, and *chains*: running hashes of a log up to an offset, by which tools compare replicas
+//! and copies. Where an answer must be current, it first waits until this node's replica has everything that
+//! was acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,9 +26,9 @@ pub enum OffsetQuery {
     EarliestLocal,
     /// The next one that the log assigns.
     Latest,
-    /// That of the first record at or after this time.
+    /// The offset of the first record at or after this time.
     Time(TimestampMs),
-    /// That of the first record with the largest time.
+    /// The offset of the first record with the largest time.
     NewestRecord,
 }
 
@@ -126,7 +129,7 @@ impl Records<'_> {
         place::check_stays(self.context.open()?, group, log)
     }
 
-    /// The group of a log that the client may see.
+    /// The raft group of a log that the client may see.
     fn visible_group(self, log: LogId) -> Result<GroupId, BrokerError> {
         self.context.check_log(Operation::Describe, log)?;
         let handle = self.context.open()?;

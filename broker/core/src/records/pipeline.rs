@@ -1,16 +1,20 @@
-//! Produce requests with batches for many partitions, on a connection that may have several of them in flight.
+//! A produce request may have batches for many partitions, and a connection may have several requests in
+//! flight. The batches of each log must keep their order, and each batch needs its own result.
 //!
-//! 1. All batches of a request are verified. The small ones of a channel and raft group form runs ([`super::produce`]). These
-//!    are proposed as fast as the client's share allows ([`super::budget`]). A request has one batch for a log, so none overtakes.
-//! 2. They share one deadline, and one wait for the name of a new leader.
-//! 3. If the sequence number of a batch does not fit, the result depends on the batches before it
-//!    ([`super::retries`]):
+//! 1. The node verifies all batches of a request. The small batches of one channel and raft group form
+//!    *runs*, which are proposed together to save work ([`super::produce`]). The node proposes the runs as
+//!    fast as the client's share of the append queue allows ([`super::budget`]). The node refuses a second
+//!    batch for the same log in one request, so no batch overtakes another.
+//! 2. The batches share one deadline. If their leader has changed, they also share one short wait, so that
+//!    the errors can name the new leader.
+//! 3. A log refuses the batch of an idempotent producer if its sequence number is not the next one. The
+//!    answer then depends on the batches that this connection has refused before ([`super::retries`]):
 //!
-//! | the batch | the log knows its producer | the log does not |
+//! | what the connection knows about the batch | if the log knows the producer | if the log does not know it |
 //! |---|---|---|
-//! | is the oldest one of its producer | out of order | the producer resumes, if the log may have forgotten it |
-//! | comes after a refused one | retry | retry |
-//! | neither is known | out of order | retry |
+//! | It is the oldest unacknowledged batch of its producer. | The client gets "out of order". | The node proposes it again. The log accepts it if it may have forgotten the producer. |
+//! | It comes after a refused batch. | The client is told to retry. | The client is told to retry. |
+//! | The connection knows neither. | The client gets "out of order". | The client is told to retry. |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,23 +27,23 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_engine::seeded;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{Condition, IdempotencyKey};
-use tidelog_state::transactions::{Joined, Permit, TransactionRefusal};
+use tidelog_state::transactions::{Permit, TransactionRefusal, TransactionScope};
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, ProducerEpoch};
 
-use super::batches::Checked;
+use super::batches::CheckedBatch;
 use super::budget::Progress;
 use super::conditions::Freshness;
-use super::produce::{Acknowledged, Append, Submitted};
+use super::produce::{AcknowledgedBatch, Append, SubmittedRun};
 use super::retries::{Attempt, Order, Retries};
 use super::{Records, RecordsHandle, unanswered};
 use crate::channels::lookup::ChannelRef;
-use crate::effects::{Deadline, Later};
+use crate::effects::{BoxedFuture, Deadline};
 use crate::error::{BrokerError, invalid_request};
 use crate::fairness::Share;
 use crate::transactions::Protocol;
 use crate::transactions::coordinator::Writer;
-use crate::transactions::late_batches::{Fate, Fit, Key, LateBatches};
+use crate::transactions::late_batches::{BatchOutcome, Key, LateBatches, SequenceFit};
 
 /// The produce requests of one connection.
 #[derive(Debug)]
@@ -54,7 +58,7 @@ pub struct ProducePipeline {
 
 /// The transactional id of a request, and its protocol.
 #[derive(Clone, Copy, Debug)]
-pub struct InTransaction<'a> {
+pub struct TransactionContext<'a> {
     /// The transactional id.
     pub id: &'a str,
     /// How the client adds logs to its transactions.
@@ -90,24 +94,24 @@ impl<'a> PartitionBatch<'a> {
 
 /// What became of a [`PartitionBatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Produced {
+pub struct ProduceOutcome {
     /// Its log, if there is one.
     pub log: Option<LogId>,
     /// `None` if the time of the request has passed. The batch may still be committed.
-    pub result: Option<Result<Acknowledged, BrokerError>>,
+    pub result: Option<Result<AcknowledgedBatch, BrokerError>>,
     /// Whether an earlier batch of its producer was refused. After [`BrokerError::OutOfOrderSequence`], the producer
     /// must then simply retry.
     pub is_behind: bool,
 }
 
 /// A batch on its way.
-struct Pending {
+struct PendingBatch {
     records: Bytes,
     attempt: Option<Attempt>,
     group: Option<GroupId>,
     permit: Option<Box<Permit>>,
     expected_end: Option<Offset>,
-    produced: Produced,
+    produced: ProduceOutcome,
 }
 
 /// The batches of a request as runs, in the order of their first batches.
@@ -125,7 +129,7 @@ struct Run {
     /// Where its batches are in the request.
     places: Vec<usize>,
     appends: Vec<Append>,
-    /// Those of its verified batches. `None` if it has none, and so needs no space.
+    /// The bytes of its verified batches. `None` if it has none, and so needs no space.
     bytes: Option<usize>,
 }
 
@@ -159,12 +163,12 @@ impl Runs {
 }
 
 /// A run after its proposal: the places of its batches, and their results to come.
-type InFlight = (Vec<usize>, Results);
+type ProposedRun = (Vec<usize>, Results);
 
 enum Results {
-    Submitted(Submitted),
-    /// Those of a client that cannot retry, which have no deadline.
-    Unanswered(Later<Result<Acknowledged, BrokerError>>),
+    Submitted(SubmittedRun),
+    /// The result for a client that cannot retry. It has no deadline.
+    Unanswered(BoxedFuture<Result<AcknowledgedBatch, BrokerError>>),
     /// The run has found no space in time.
     Late,
 }
@@ -211,7 +215,7 @@ impl ProducePipeline {
 
     /// Sends `records` to the leader, if this node has refused them because it does not lead. If the leader acknowledges
     /// them, changes their result and returns true. Only for a Kafka client that cannot retry.
-    pub async fn forward(&self, produced: &mut Produced, records: Bytes) -> bool {
+    pub async fn forward(&self, produced: &mut ProduceOutcome, records: Bytes) -> bool {
         let (Some(log), Some(Err(BrokerError::Propose(error)))) = (produced.log, &produced.result) else {
             return false;
         };
@@ -253,10 +257,10 @@ impl ProducePipeline {
     /// of the connection wait, too.
     pub async fn produce(
         self: &Arc<Self>,
-        transaction: Option<InTransaction<'_>>,
+        transaction: Option<TransactionContext<'_>>,
         batches: Vec<PartitionBatch<'_>>,
         within: Duration,
-    ) -> Later<Vec<Produced>> {
+    ) -> BoxedFuture<Vec<ProduceOutcome>> {
         let records = self.records();
         let deadline = records.context.effects().after(within).min(records.context.deadline());
         let routes = self.routes(&batches);
@@ -304,8 +308,8 @@ impl ProducePipeline {
                 self.late_batches.unchecked(attempt.stream(), attempt.epoch, attempt.sequence);
             }
 
-            let produced = Produced { log, result: None, is_behind: false };
-            let mut next = Pending {
+            let produced = ProduceOutcome { log, result: None, is_behind: false };
+            let mut next = PendingBatch {
                 records: batch.records,
                 attempt,
                 group: None,
@@ -316,8 +320,8 @@ impl ProducePipeline {
 
             match target {
                 Ok((log, group, permit)) => {
-                    let bytes = checked.as_ref().map(Checked::len);
-                    let checked = checked.unwrap_or_else(Checked::skipped);
+                    let bytes = checked.as_ref().map(CheckedBatch::len);
+                    let checked = checked.unwrap_or_else(CheckedBatch::skipped);
                     let expected_end =
                         records.expected_end(log, &checked, batch.condition, &mut freshness).await;
                     let append = Append {
@@ -326,7 +330,12 @@ impl ProducePipeline {
                         key: self.key.map(Box::new),
                         ..Append::single(log, checked).with_condition(expected_end)
                     };
-                    next = Pending { group: Some(group), permit, expected_end: append.expected_end, ..next };
+                    next = PendingBatch {
+                        group: Some(group),
+                        permit,
+                        expected_end: append.expected_end,
+                        ..next
+                    };
                     runs.add(&progress, pending.len(), group, append, bytes);
                 }
                 Err(error) => next.produced.result = Some(Err(error)),
@@ -348,11 +357,12 @@ impl ProducePipeline {
         Box::pin(completed.inspect(|_| drop(shares)))
     }
 
-    /// A permit or a refusal for each transactional batch of a request. All of them must have the same producer.
-    /// Keep the shares until the batches are applied.
+    /// A permit (the transaction coordinator's confirmation that the transaction includes the log) or a
+    /// refusal for each transactional batch of a request. All of them must have the same producer. Keep the
+    /// shares until the batches are applied.
     async fn permits(
         &self,
-        InTransaction { id, protocol }: InTransaction<'_>,
+        TransactionContext { id, protocol }: TransactionContext<'_>,
         stamps: Vec<(LogId, Key, (ProducerStamp, u32))>,
         deadline: Deadline,
     ) -> (BTreeMap<LogId, Result<Permit, BrokerError>>, Vec<Share>) {
@@ -365,7 +375,7 @@ impl ProducePipeline {
         let group_of = |log| context.attached().and_then(|handle| context.led_group(handle, log));
         let mut groups: BTreeMap<_, _> = stamps.iter().map(|(log, ..)| (*log, group_of(*log))).collect();
         let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?)));
-        let led = Joined { logs: led.collect(), ..Joined::default() };
+        let led = TransactionScope { logs: led.collect(), ..TransactionScope::default() };
         let admitted = transactions.check_transaction(Operation::Write, id).and_then(|coordinator| {
             Ok((coordinator, transactions.admit_write(coordinator, producer.id, &led)?))
         });
@@ -391,7 +401,7 @@ impl ProducePipeline {
             // The check refuses the batch if the time has passed.
             context.effects().by(deadline, self.late_batches.settled(key)).await;
 
-            let fit = || Fit::of(&coordinator.node, log, context.owner, &stamp, count);
+            let fit = || SequenceFit::of(&coordinator.node, log, context.owner, &stamp, count);
             let is_exempt = || {
                 self.reuses_sequences.load(Ordering::Relaxed)
                     && coordinator.exemptions.claim(&coordinator.node, group, log, permit)
@@ -409,7 +419,8 @@ impl ProducePipeline {
         (permits, shares)
     }
 
-    /// Makes all checks that do not need the records of a batch. Those of a channel are made once for its consecutive batches.
+    /// Makes all checks that do not need the records of a batch. The checks of a channel are made once for
+    /// its consecutive batches.
     fn routes(&self, batches: &[PartitionBatch<'_>]) -> Vec<Route> {
         let records = self.records();
         let mut seen = BTreeSet::new();
@@ -445,7 +456,7 @@ impl ProducePipeline {
     }
 
     /// Waits for space, and proposes the run.
-    async fn propose(&self, progress: &mut Progress, run: Run, deadline: Deadline) -> InFlight {
+    async fn propose(&self, progress: &mut Progress, run: Run, deadline: Deadline) -> ProposedRun {
         let Run { places, appends, bytes } = run;
         let records = self.records();
         if let Some(bytes) = bytes
@@ -473,12 +484,12 @@ impl ProducePipeline {
 
     async fn complete(
         self: Arc<Self>,
-        mut batches: Vec<Pending>,
-        runs: Vec<InFlight>,
+        mut batches: Vec<PendingBatch>,
+        runs: Vec<ProposedRun>,
         protocol: Option<Protocol>,
         deadline: Deadline,
-    ) -> Vec<Produced> {
-        let is_refused = |(_, batch): &(usize, &Pending)| batch.produced.result.is_some();
+    ) -> Vec<ProduceOutcome> {
+        let is_refused = |(_, batch): &(usize, &PendingBatch)| batch.produced.result.is_some();
         let refused: Vec<_> = batches.iter().enumerate().filter(is_refused).map(|(place, _)| place).collect();
         // No partition waits for the second outcome of another one before it resumes.
         let mut progress = self.progress(batches.len());
@@ -505,7 +516,7 @@ impl ProducePipeline {
         }
 
         let mut leader_by = None;
-        for Pending { attempt, produced, .. } in &mut batches {
+        for PendingBatch { attempt, produced, .. } in &mut batches {
             match &mut produced.result {
                 Some(Ok(_)) => attempt.iter().for_each(|attempt| self.retries.acknowledged(*attempt)),
                 Some(Err(error)) => {
@@ -519,7 +530,12 @@ impl ProducePipeline {
     }
 
     /// Waits for the results of a run, and stores them in its `batches`. Returns their places.
-    async fn take_results(&self, run: InFlight, batches: &mut [Pending], deadline: Deadline) -> Vec<usize> {
+    async fn take_results(
+        &self,
+        run: ProposedRun,
+        batches: &mut [PendingBatch],
+        deadline: Deadline,
+    ) -> Vec<usize> {
         let (places, results) = run;
         let results = match results {
             Results::Submitted(submitted) => self.records().appended(submitted, deadline).await,
@@ -530,7 +546,9 @@ impl ProducePipeline {
         for (place, result) in places.iter().zip(results) {
             if let Some(batch) = batches.get_mut(*place) {
                 batch.produced.result = result;
-                if let Produced { log: Some(log), result: Some(result @ Err(_)), .. } = &mut batch.produced {
+                if let ProduceOutcome { log: Some(log), result: Some(result @ Err(_)), .. } =
+                    &mut batch.produced
+                {
                     let transaction =
                         batch.group.zip(batch.permit.as_ref().map(|permit| &permit.transaction));
                     self.records().confirm_plain_attempt(*log, &batch.records, transaction, result);
@@ -541,15 +559,16 @@ impl ProducePipeline {
     }
 
     /// Notes the result of an idempotent producer's batch. Returns whether the producer may resume with it.
-    fn settle(&self, batch: &mut Pending, protocol: Option<Protocol>) -> bool {
-        let (Some(attempt), Produced { result, is_behind, .. }) = (batch.attempt, &mut batch.produced) else {
+    fn settle(&self, batch: &mut PendingBatch, protocol: Option<Protocol>) -> bool {
+        let (Some(attempt), ProduceOutcome { result, is_behind, .. }) = (batch.attempt, &mut batch.produced)
+        else {
             return false;
         };
         if batch.permit.is_some() {
             let fate = match result {
-                Some(Ok(Acknowledged { duplicate: false, .. })) => Fate::Appended,
-                Some(Ok(_)) => Fate::Duplicate,
-                Some(Err(_)) | None => Fate::Unacknowledged,
+                Some(Ok(AcknowledgedBatch { duplicate: false, .. })) => BatchOutcome::Appended,
+                Some(Ok(_)) => BatchOutcome::Duplicate,
+                Some(Err(_)) | None => BatchOutcome::Unacknowledged,
             };
             self.late_batches.settle(attempt.stream(), attempt.sequence, fate);
         }
@@ -572,10 +591,10 @@ impl ProducePipeline {
     async fn resume(
         &self,
         place: usize,
-        batch: &mut Pending,
+        batch: &mut PendingBatch,
         progress: &mut Progress,
         deadline: Deadline,
-    ) -> Option<InFlight> {
+    ) -> Option<ProposedRun> {
         let log = batch.produced.log?;
         let resuming = batch.attempt.map(|attempt| attempt.producer);
         let checked = self.records().check_transactional(vec![batch.records.clone()]).await.pop()?;

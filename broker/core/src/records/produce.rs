@@ -1,8 +1,10 @@
-//! Appends: the broker validates a batch once and proposes it before the call returns. The answer
-//! comes once a quorum has persisted the batch.
+//! A producer needs its batches stored in order, and an acknowledgement only when they are durable. So the
+//! broker validates a batch once, and proposes it before the call returns. The answer comes once a quorum has
+//! persisted the batch.
 //!
-//! Batches for one channel and raft group can be proposed as one *run*. They then share the checks of permission and leader, their
-//! time, a reservation and a waiter. Each has its own result.
+//! Batches for one channel and raft group can be proposed together, as a *run*. They then share the checks of
+//! permission and leader, their append time, one reservation in the node's queue of appends, and one wait for
+//! the outcome. That makes a request with many small batches cheap. Each batch still has its own result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +24,13 @@ use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, Times
 use tidelog_wire::lengths::wide;
 
 use super::Records;
-use super::batches::Checked;
+use super::batches::CheckedBatch;
 use super::budget::Progress;
 use super::checks::{BatchSource, Destination};
 use super::conditions::Freshness;
-use super::encryption::Encrypted;
+use super::encryption::PreEncryptedBatch;
 use crate::context::Statuses;
-use crate::effects::{Deadline, Effects, Later};
+use crate::effects::{BoxedFuture, Deadline, Effects};
 use crate::error::{BrokerError, invalid_request, not_ready};
 use crate::place;
 
@@ -37,7 +39,7 @@ const NEXT_LEADER_WAIT: Duration = Duration::from_millis(100);
 
 /// A batch that a quorum has persisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Acknowledged {
+pub struct AcknowledgedBatch {
     /// Offset of its first record.
     pub base_offset: Offset,
     /// Offset of its last record.
@@ -50,15 +52,17 @@ pub struct Acknowledged {
     pub duplicate: bool,
 }
 
-impl From<Acknowledged> for Answer {
-    fn from(Acknowledged { base_offset, last_offset, chain, append_time, duplicate }: Acknowledged) -> Self {
+impl From<AcknowledgedBatch> for Answer {
+    fn from(
+        AcknowledgedBatch { base_offset, last_offset, chain, append_time, duplicate }: AcknowledgedBatch,
+    ) -> Self {
         Self::Produced { base_offset, last_offset, chain, append_time, duplicate }
     }
 }
 
 impl Records<'_> {
     /// Whether the client may append to `log` on this node. If not, do not verify its batch: pass
-    /// [`Checked::skipped`] to the append, which tells the reason.
+    /// [`CheckedBatch::skipped`] to the append, which tells the reason.
     pub(super) fn takes_batches(self, log: LogId) -> bool {
         self.context.check_log(Operation::Write, log).is_ok()
             && self.context.attached().is_ok_and(|handle| self.context.led_group(handle, log).is_ok())
@@ -71,7 +75,11 @@ impl Records<'_> {
     ///
     /// The future fails with [`BrokerError`]. Except for [`ProposeError::MayHaveCommitted`] and
     /// [`BrokerError::RetryUnverified`], nothing was appended.
-    pub fn produce(self, log: LogId, batch: impl Into<Checked>) -> Later<Result<Acknowledged, BrokerError>> {
+    pub fn produce(
+        self,
+        log: LogId,
+        batch: impl Into<CheckedBatch>,
+    ) -> BoxedFuture<Result<AcknowledgedBatch, BrokerError>> {
         self.acknowledge(self.submit_run(&mut Progress::single(), [Append::single(log, batch.into())]))
     }
 
@@ -81,7 +89,7 @@ impl Records<'_> {
         log: LogId,
         batch: Bytes,
         condition: Option<Condition>,
-    ) -> Later<Result<Acknowledged, BrokerError>> {
+    ) -> BoxedFuture<Result<AcknowledgedBatch, BrokerError>> {
         let checked = self.check_native(log, batch.clone()).await;
         let expected_end = self.expected_end(log, &checked, condition, &mut Freshness::default()).await;
         let mut run = [Append::single(log, checked).with_condition(expected_end)];
@@ -101,7 +109,11 @@ impl Records<'_> {
     /// Verifies and proposes the batch of a native `Produce`, `ProduceIf` or `Copy`. Complete each call before the next one.
     /// The returned future is that of [`Records::produce`].
     #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no batch")]
-    pub async fn append(self, request: &Request, batch: Bytes) -> Later<Result<Acknowledged, BrokerError>> {
+    pub async fn append(
+        self,
+        request: &Request,
+        batch: Bytes,
+    ) -> BoxedFuture<Result<AcknowledgedBatch, BrokerError>> {
         match *request {
             Request::Produce { log } if self.encrypts() && self.takes_batches(log) => {
                 Box::pin(self.produce_unverified(log, batch, None)).await
@@ -121,15 +133,17 @@ impl Records<'_> {
                     let (batch, records) = self.stored_copy(to, batch, source, has_gaps)?;
                     let command =
                         Command::Copy { log, append_time: to.append_time, base, chain, after, batch };
-                    Ok(Prepared { command, records, plain: None })
+                    Ok(PreparedBatch { command, records, plain: None })
                 }))
             }
-            _ => Box::pin(std::future::ready(Err(invalid_request!("{} has no batch", request.name())))),
+            _ => {
+                Box::pin(std::future::ready(Err(invalid_request!("{} has no batch", request.description()))))
+            }
         }
     }
 
     /// The result of a run of one batch, with the next leader in its error.
-    fn acknowledge(self, submitted: Submitted) -> Later<Result<Acknowledged, BrokerError>> {
+    fn acknowledge(self, submitted: SubmittedRun) -> BoxedFuture<Result<AcknowledgedBatch, BrokerError>> {
         let handle = self.to_handle();
         Box::pin(async move {
             let records = handle.records();
@@ -141,15 +155,18 @@ impl Records<'_> {
     }
 
     /// As [`Records::appended`], for a run of one batch and within the request limit.
-    pub(super) async fn appended_alone(self, submitted: Submitted) -> Result<Acknowledged, BrokerError> {
+    pub(super) async fn appended_alone(
+        self,
+        submitted: SubmittedRun,
+    ) -> Result<AcknowledgedBatch, BrokerError> {
         let group = submitted.proposals.as_ref().map_or(GroupId::META, |(group, _)| *group);
         let result = self.appended(submitted, self.context.deadline()).await.pop().flatten();
         result.unwrap_or_else(|| Err(ProposeError::MayHaveCommitted { group }.into()))
     }
 
     /// Waits for the outcomes of a run, confirms its duplicates, and counts its batches. Returns one result for each, in order.
-    pub(super) async fn appended(self, submitted: Submitted, deadline: Deadline) -> Vec<ResultInTime> {
-        let Submitted { batches, at, proposals } = submitted;
+    pub(super) async fn appended(self, submitted: SubmittedRun, deadline: Deadline) -> Vec<ResultInTime> {
+        let SubmittedRun { batches, at, proposals } = submitted;
         let effects = self.context.effects();
         let outcomes = match proposals {
             Some((_, proposals)) => proposals.outcomes(deadline.0.saturating_sub(effects.now())).await,
@@ -161,7 +178,7 @@ impl Records<'_> {
         let result = |(place, batch)| match batch {
             Ok(proposed) => {
                 let result = self.counted(&proposed, outcomes.next().flatten()?, took);
-                if let Ok(Acknowledged { duplicate: true, .. })
+                if let Ok(AcknowledgedBatch { duplicate: true, .. })
                 | Err(BrokerError::OutOfOrderSequence { .. }) = result
                 {
                     retries.push((place, proposed, result.clone()));
@@ -172,7 +189,7 @@ impl Records<'_> {
         };
 
         let mut results: Vec<_> = batches.into_iter().enumerate().map(result).collect();
-        for (place, Proposed { log, plain, .. }, applied) in retries {
+        for (place, ProposedBatch { log, plain, .. }, applied) in retries {
             let judged = match plain {
                 Some(batch) => Box::pin(self.judge_retry(log, batch, applied, deadline)).await,
                 None => applied,
@@ -187,13 +204,13 @@ impl Records<'_> {
 
     fn counted(
         self,
-        &Proposed { log, records, bytes, .. }: &Proposed,
+        &ProposedBatch { log, records, bytes, .. }: &ProposedBatch,
         outcome: Result<Outcome, ProposeError>,
         took: Duration,
-    ) -> Result<Acknowledged, BrokerError> {
+    ) -> Result<AcknowledgedBatch, BrokerError> {
         if matches!(outcome, Ok(Outcome::Refused(Refusal::Mode { .. }))) {
             place::check_writable(&self.context.attached()?.catalogue(), log.generation)?;
-            return Err(not_ready!("log {log}, which is just becoming writable or read-only,"));
+            return Err(not_ready!("{log:#}, which is just becoming writable or read-only,"));
         }
         if matches!(outcome, Ok(Outcome::Refused(Refusal::StaleKey { .. }))) {
             // After this error, the node repeats the batch of a client that cannot retry.
@@ -213,7 +230,7 @@ impl Records<'_> {
         result
     }
 
-    /// Lets the verdict name a principal that has its share of a replicated table.
+    /// Lets `tidelog health` name a principal that has used up its share of a replicated table.
     pub(super) fn note_full_table(self, error: &BrokerError) {
         let (budget, stored) = match *error {
             BrokerError::TooManyProducers { active, .. } => (&self.shared.budgets.producers, active),
@@ -224,7 +241,7 @@ impl Records<'_> {
     }
 
     /// Duplicates are counted later, once they are confirmed.
-    fn count_append(self, log: LogId, acknowledged: &Acknowledged, records_in: u64, bytes_in: u64) {
+    fn count_append(self, log: LogId, acknowledged: &AcknowledgedBatch, records_in: u64, bytes_in: u64) {
         let counts = self.context.counts();
         if acknowledged.duplicate {
             return;
@@ -259,7 +276,7 @@ impl Records<'_> {
         self,
         progress: &mut Progress,
         appends: impl IntoIterator<Item = Append>,
-    ) -> Submitted {
+    ) -> SubmittedRun {
         let appends = appends.into_iter().map(|append| (append.log, append));
         self.submit(progress, appends, |to, log, append| {
             let Append { group, batch, resuming, permit, key, expected_end, encrypted, .. } = append;
@@ -285,11 +302,11 @@ impl Records<'_> {
                 debug_assert!(permit.is_none(), "a batch of a transaction has no condition");
                 let key = key.as_deref().copied();
                 let command = Command::AppendIf { log, append_time, owner, end, key, resumes, batch };
-                return Ok(Prepared { command, records, plain });
+                return Ok(PreparedBatch { command, records, plain });
             }
             if let Some(key) = key {
                 let command = Command::AppendOnce { log, append_time, owner, key: *key, batch };
-                return Ok(Prepared { command, records, plain });
+                return Ok(PreparedBatch { command, records, plain });
             }
 
             let command = match (permit, resumes) {
@@ -302,15 +319,16 @@ impl Records<'_> {
                 (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
                 (None, None) => Command::Append { log, append_time, batch },
             };
-            Ok(Prepared { command, records, plain })
+            Ok(PreparedBatch { command, records, plain })
         })
     }
 
-    /// Whether the entry of a batch names its owner: it has an idempotent producer, and its group knows owners.
+    /// Whether the entry of a batch names its owner, the principal that has sent it. That is so if it has an
+    /// idempotent producer, and its raft group knows owners.
     ///
-    /// Without an owner, the batch could make that of another principal count as a duplicate. So it is refused until the group
-    /// knows owners, unless a node with apply version 1 prevents that. An administrator need not wait: it may write any
-    /// bytes anyway.
+    /// Without an owner, the batch could make the batch of another principal count as a duplicate. So it is
+    /// refused until the raft group knows owners, unless a node with apply version 1 prevents that. An
+    /// administrator need not wait: it may write any bytes anyway.
     fn has_owner(self, handle: &NodeHandle, group: GroupId, batch: &[u8]) -> Result<bool, ProposeError> {
         if !BatchHeader::parse(batch).is_ok_and(|header| header.producer_id >= 0) {
             return Ok(false);
@@ -329,24 +347,24 @@ impl Records<'_> {
         self,
         progress: &mut Progress,
         run: impl IntoIterator<Item = (LogId, B)>,
-        prepare: impl Fn(&Destination, LogId, B) -> Result<Prepared, BrokerError>,
-    ) -> Submitted {
+        prepare: impl Fn(&Destination, LogId, B) -> Result<PreparedBatch, BrokerError>,
+    ) -> SubmittedRun {
         let at = self.context.effects().now();
         let mut run = run.into_iter().peekable();
         let to = match run.peek().map(|(log, _)| self.destination(*log)) {
             Some(Ok(to)) => to,
             Some(Err(error)) => {
-                return Submitted { batches: vec![Err(error); run.count()], at, proposals: None };
+                return SubmittedRun { batches: vec![Err(error); run.count()], at, proposals: None };
             }
-            None => return Submitted { batches: Vec::new(), at, proposals: None },
+            None => return SubmittedRun { batches: Vec::new(), at, proposals: None },
         };
 
         let mut commands = Vec::with_capacity(run.size_hint().0);
         let check = |(log, batch)| {
-            let Prepared { command, records, plain } = prepare(&to, log, batch)?;
+            let PreparedBatch { command, records, plain } = prepare(&to, log, batch)?;
             let bytes = command.batch().map_or(0, |(_, batch)| plain_len(batch));
             commands.push(command);
-            Ok(Proposed { log, records, bytes, plain })
+            Ok(ProposedBatch { log, records, bytes, plain })
         };
 
         let mut batches: Vec<_> = run.map(check).collect();
@@ -356,7 +374,7 @@ impl Records<'_> {
             batches.iter_mut().filter(|batch| batch.is_ok()).for_each(|batch| *batch = Err(error.clone()));
             None
         });
-        Submitted { batches, at, proposals: proposals.map(|proposals| (to.group, proposals)) }
+        SubmittedRun { batches, at, proposals: proposals.map(|proposals| (to.group, proposals)) }
     }
 
     pub(super) fn propose(
@@ -379,10 +397,10 @@ impl Records<'_> {
         batch: Bytes,
         frees_space: bool,
         exceeds_limit: bool,
-    ) -> Result<Acknowledged, BrokerError> {
+    ) -> Result<AcknowledgedBatch, BrokerError> {
         self.context.check_cluster(Operation::Alter)?;
         self.context.led_group(self.context.open()?, log)?;
-        let batch = self.check_batches(vec![batch]).await.pop().unwrap_or_else(Checked::skipped);
+        let batch = self.check_batches(vec![batch]).await.pop().unwrap_or_else(CheckedBatch::skipped);
         let mut progress = Progress::single();
         if frees_space {
             progress.admission = Admission::FreesSpace;
@@ -395,14 +413,14 @@ impl Records<'_> {
             let append_time = to.append_time;
             let owner = self.context.owner;
             let command = Command::AppendAs { log, append_time, owner, resumes: None, batch };
-            Ok(Prepared { command, records, plain: None })
+            Ok(PreparedBatch { command, records, plain: None })
         });
         self.shared.serve(&self.context.for_caller(None, None, None)).appended_alone(submitted).await
     }
 }
 
 /// The result of a batch. `None` if its time has passed: it may still be committed.
-pub(super) type ResultInTime = Option<Result<Acknowledged, BrokerError>>;
+pub(super) type ResultInTime = Option<Result<AcknowledgedBatch, BrokerError>>;
 
 /// The batch of a producer, before its proposal.
 #[derive(Clone)]
@@ -410,23 +428,24 @@ pub(super) struct Append {
     pub(super) log: LogId,
     /// The raft group for which its run was formed and its permit given. Neither is valid in the child of a split.
     pub(super) group: Option<GroupId>,
-    pub(super) batch: Checked,
+    pub(super) batch: CheckedBatch,
     /// The batch is the oldest one that this producer still waits for. If the log may have forgotten the producer, it
     /// continues with this batch.
     pub(super) resuming: Option<ProducerId>,
-    /// A batch of a transaction needs one.
+    /// The transaction coordinator's confirmation that the transaction includes this log. A batch of a
+    /// transaction needs it.
     pub(super) permit: Option<Box<Permit>>,
-    /// That of its request. Such a batch has no producer.
+    /// The idempotency key of its request. Such a batch has no producer.
     pub(super) key: Option<Box<IdempotencyKey>>,
     /// The batch is stored only if its log ends here.
     pub(super) expected_end: Option<Offset>,
     /// From [`Records::prepare_encryption`].
-    pub(super) encrypted: Option<Box<Encrypted>>,
+    pub(super) encrypted: Option<Box<PreEncryptedBatch>>,
 }
 
 impl Append {
     /// A batch that needs nothing besides its log.
-    pub(super) const fn single(log: LogId, batch: Checked) -> Self {
+    pub(super) const fn single(log: LogId, batch: CheckedBatch) -> Self {
         Self {
             log,
             group: None,
@@ -443,21 +462,21 @@ impl Append {
     pub(super) fn with_condition(self, expected_end: Result<Option<Offset>, BrokerError>) -> Self {
         match expected_end {
             Ok(expected_end) => Self { expected_end, ..self },
-            Err(error) => Self { batch: Checked::refused(error), ..self },
+            Err(error) => Self { batch: CheckedBatch::refused(error), ..self },
         }
     }
 }
 
 /// A run whose batches are proposed or refused.
-pub(super) struct Submitted {
-    batches: Vec<Result<Proposed, BrokerError>>,
+pub(super) struct SubmittedRun {
+    batches: Vec<Result<ProposedBatch, BrokerError>>,
     at: Duration,
-    /// Those of the batches that are proposed, if there are any.
+    /// The proposals of the batches that have passed their checks, if there are any.
     proposals: Option<(GroupId, Proposals)>,
 }
 
 /// A batch that has passed all checks.
-struct Prepared {
+struct PreparedBatch {
     command: Command,
     records: u64,
     /// The batch before its encryption, if a duplicate must have the same records: see [`super::duplicates`].
@@ -465,11 +484,11 @@ struct Prepared {
 }
 
 #[derive(Clone)]
-struct Proposed {
+struct ProposedBatch {
     log: LogId,
     records: u64,
     bytes: usize,
-    /// As in [`Prepared`].
+    /// As in [`PreparedBatch`].
     plain: Option<Bytes>,
 }
 
@@ -499,9 +518,9 @@ fn leader_in(statuses: &[Arc<GroupStatus>], group: GroupId) -> Option<NodeId> {
     statuses.iter().find(|status| status.group == group)?.leader
 }
 
-fn acknowledged(log: LogId, outcome: &Outcome) -> Result<Acknowledged, BrokerError> {
+fn acknowledged(log: LogId, outcome: &Outcome) -> Result<AcknowledgedBatch, BrokerError> {
     if let Outcome::Appended { base_offset, last_offset, chain, append_time, duplicate } = *outcome {
-        Ok(Acknowledged { base_offset, last_offset, chain, append_time, duplicate })
+        Ok(AcknowledgedBatch { base_offset, last_offset, chain, append_time, duplicate })
     } else {
         Err(BrokerError::of_outcome(log, outcome))
     }

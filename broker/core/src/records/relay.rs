@@ -1,10 +1,13 @@
-//! Takes the batches of one request to their leaders.
+//! A client such as an HTTP client may send an append to any node, but the leaders of its partitions may be
+//! on other nodes. This module takes the batches of one request to their leaders.
 //!
-//! 1. Each leader gets all of its batches in one message, and proposes them as it does those of a Kafka producer.
-//! 2. A batch that was certainly not appended is sent again, to the leader that its error names.
+//! 1. Each leader gets all its batches in one message, and proposes them like the batches of a Kafka
+//!    producer.
+//! 2. If a batch was certainly not appended, this node sends it again for up to 3 s, to the leader that the
+//!    error names.
 //!
-//! These messages have turns of their own for each node. So they do not delay the console, and a slow node does not delay
-//! the appends to the others.
+//! These messages have their own limit of open requests to each node. So they do not delay the forwarded
+//! requests of the web console, and a slow node does not delay the appends to other nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
@@ -24,13 +28,12 @@ use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, Partition};
 
 use super::Records;
 use super::budget::Progress;
-use super::pipeline::{PartitionBatch, Produced};
-use super::produce::Acknowledged;
+use super::pipeline::{PartitionBatch, ProduceOutcome};
+use super::produce::AcknowledgedBatch;
 use crate::channels::lookup::ChannelRef;
 use crate::error::{BrokerError, not_ready};
 use crate::fairness::FairSemaphore;
 use crate::forwarding::{PAUSE, RETRIES_MAX, is_worth_repeating};
-use crate::mutex::Mutex;
 use crate::place;
 
 /// Most messages that are open to one node.
@@ -39,7 +42,7 @@ const OPEN_MAX: usize = 8;
 /// The batch for a partition. An empty one reserves the idempotency key there.
 pub(super) type Part = (Partition, Bytes);
 pub(super) type PartResult = Result<AppendedPart, ErrorReply>;
-type Proposed = Result<AppendedPart, BrokerError>;
+type ProposalResult = Result<AppendedPart, BrokerError>;
 
 /// What decides whether a log stores its part of a request.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +74,8 @@ impl Records<'_> {
         let mut done = Vec::with_capacity(parts.len());
         let mut open: Vec<(Option<NodeId>, Part)> = parts.iter().map(|part| (None, part.clone())).collect();
 
-        // It gets the parts without a known leader. The members take turns, because another one may know it.
+        // This node gets the parts without a known leader. It changes in each round, because another node may
+        // know the leader.
         let mut guess = self.context.node();
         loop {
             let mut by_node: BTreeMap<NodeId, Vec<Part>> = BTreeMap::new();
@@ -135,7 +139,9 @@ impl Records<'_> {
         let results = self.forwarder().ask_at_once(node, request).await?;
 
         if results.len() != parts.len() {
-            return Err(BrokerError::NoAnswer { node, what: "Append" }.reply());
+            return Err(
+                BrokerError::NoAnswer { node, what: "the forwarded request to append records" }.reply()
+            );
         }
         Ok(results)
     }
@@ -167,7 +173,7 @@ impl Records<'_> {
             None => None,
         };
         let mut results = self.propose_parts(first, Terms { key: stored, ..terms }, parts).await?;
-        let is_reused = |result: &Proposed| matches!(result, Err(BrokerError::KeyReused { .. }));
+        let is_reused = |result: &ProposalResult| matches!(result, Err(BrokerError::KeyReused { .. }));
 
         if results.iter().any(is_reused) {
             Box::pin(self.repeat_as_first_attempt(first, terms, parts, &mut results)).await;
@@ -182,7 +188,7 @@ impl Records<'_> {
         first: LogId,
         terms: Terms,
         parts: &[Part],
-        results: &mut [Proposed],
+        results: &mut [ProposalResult],
     ) {
         let Some(key) = terms.key else { return };
         self.context.catch_up_catalogue().await;
@@ -208,7 +214,7 @@ impl Records<'_> {
         first: LogId,
         terms: Terms,
         parts: &[Part],
-    ) -> Result<Vec<Proposed>, BrokerError> {
+    ) -> Result<Vec<ProposalResult>, BrokerError> {
         if let (Some(key), [(_, batch)]) = (terms.key, parts)
             && batch.is_empty()
         {
@@ -229,9 +235,14 @@ impl Records<'_> {
         let batches = parts.iter().map(batch).collect();
         let produced =
             self.pipeline_with(terms.key).produce(None, batches, self.context.limits().request).await.await;
-        let late = || Err(BrokerError::NoAnswer { node: self.context.node(), what: "Append" });
-        let result = |Produced { result, .. }| {
-            let Acknowledged { base_offset, duplicate, .. } = result.unwrap_or_else(late)?;
+        let late = || {
+            Err(BrokerError::NoAnswer {
+                node: self.context.node(),
+                what: "the forwarded request to append records",
+            })
+        };
+        let result = |ProduceOutcome { result, .. }| {
+            let AcknowledgedBatch { base_offset, duplicate, .. } = result.unwrap_or_else(late)?;
             Ok(AppendedPart::Stored { base_offset, duplicate })
         };
         Ok(produced.into_iter().map(result).collect())

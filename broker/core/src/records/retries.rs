@@ -1,22 +1,25 @@
-//! Finds the oldest batch that an idempotent producer still waits for.
+//! A log may have forgotten an idempotent producer. The producer may then resume only with its oldest
+//! unacknowledged batch, or its records would get out of order. But neither the log nor the request can tell
+//! the oldest batch from a batch that has overtaken it.
 //!
-//! A log that has forgotten a producer cannot tell its oldest batch from one that has overtaken it. No
-//! request says so, either. But a producer sends in order, and after a refusal it goes back to its
-//! oldest batch. So if a batch does not come after the last refused one, it is the oldest.
+//! The connection can. A producer sends in order, and after a refusal it goes back to its oldest batch. So if
+//! the connection has refused a batch of this producer, epoch and partition, the next batch is the oldest
+//! unless it comes after the last refused batch. For example, if batches 7 and 8 were refused and 7 arrives
+//! again, then 7 is the oldest.
 //!
-//! This knowledge never admits a new producer: the log decides that alone. If it is missing, such as on
-//! a new connection, the producer retries once more.
+//! This module only finds the oldest batch. The log still decides whether it may have forgotten the producer.
+//! If the knowledge is missing, such as on a new connection, the producer retries once more.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
+use parking_lot::Mutex;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::ProducerId;
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use crate::channels::lookup::ChannelRef;
-use crate::mutex::Mutex;
 
 /// Most refused batches that a connection remembers. It forgets the oldest refusal first.
 const REFUSED_MAX: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();

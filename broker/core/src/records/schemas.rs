@@ -1,7 +1,8 @@
-//! Keys and values that name a schema, as JSON.
+//! People cannot read keys and values that are encoded with a schema. This module shows them as JSON.
 //!
-//! The broker knows neither the formats nor the registry. A server that has the address of a registry gives it
-//! [`Schemas`]. Decoding only adds a view for people: it changes no record, and no append or fetch waits for it.
+//! The broker knows neither the formats nor the schema registry. A server that has the address of a registry
+//! gives the broker an implementation of [`Schemas`]. Decoding only adds a view for people: it changes no
+//! record, and no append or fetch waits for it.
 
 use std::fmt;
 use std::sync::Arc;

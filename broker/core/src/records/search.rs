@@ -1,12 +1,16 @@
-//! Searches: one step of a read over all partitions of a channel, on any node.
+//! People want to find records in a whole channel, without downloading all partitions. A search does that in
+//! *steps*. Each step is one request to any node, and returns one page:
 //!
-//! 1. Confirm the catalogue, which may lack partitions. Ask the nodes for the bounds of the logs that they lead (`bounds`).
-//! 2. Let the leaders scan the logs whose turn it is, several at a time (`scan`, `matcher`).
-//! 3. Merge their results by time (`merge`). Repeat from 2 until the page is full or the time is over.
+//! 1. The node brings its catalogue (the replicated list of channels) up to date, so that it misses no new
+//!    partition. It asks all nodes for the first and last offsets of the logs that they lead (`bounds`).
+//! 2. The leaders scan the logs that have the next records in time, several at a time (`scan`, `matcher`).
+//! 3. The node merges their results by time (`merge`). It repeats from 2 until the page is full or the time
+//!    is over.
 //!
-//! The position passes an offset only if its record does not match, is in the page, or is in a gap of the page. So each
-//! record comes once, and the client knows what was not read. The client has the position, so a search that it abandons
-//! leaves nothing behind.
+//! The *position* of the search has the remaining offsets of each partition. It passes an offset only if the
+//! record does not match, is in the page, or is in a *gap* that the page reports: offsets that were removed,
+//! are damaged, or could not be decoded. So each record comes once, and the client knows what was not read.
+//! The client keeps the position, so an abandoned search leaves nothing behind on a node.
 //!
 //! Not here: waiting for new records, and quotas (`crate::access`).
 
@@ -22,7 +26,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{
-    FOUND_RECORDS_MAX, Scan, Scanned, Search, SearchAnswer, SearchPage, SearchRequest, Traffic,
+    FOUND_RECORDS_MAX, Scan, ScanResult, Search, SearchAnswer, SearchPage, SearchRequest, Traffic,
     UnavailablePartitions, typed,
 };
 use tidelog_wire::ids::{LogId, NodeId};
@@ -107,6 +111,12 @@ impl Records<'_> {
             });
         }
 
+        // These errors reach the client inside of a page, where no front-end looks for them.
+        let of_partitions = page.unavailable.as_mut().map(|unavailable| &mut unavailable.reason.message);
+        for reason in page.gaps.iter_mut().map(|gap| &mut gap.reason).chain(of_partitions) {
+            *reason = self.context.with_channel_names(reason);
+        }
+
         let records_out = wide(page.records.len());
         let bytes_out = wide(page.records.iter().map(|found| found.record.bytes()).sum());
         self.shared.traffic.count(log.generation, Traffic { records_out, bytes_out, ..Traffic::default() });
@@ -135,7 +145,7 @@ impl Records<'_> {
     }
 
     /// Lets `node` scan, or its successor as the leader. Fails with a message.
-    async fn scan_on(self, node: NodeId, scan: Scan) -> Result<Scanned, ErrorText> {
+    async fn scan_on(self, node: NodeId, scan: Scan) -> Result<ScanResult, ErrorText> {
         let log = scan.log;
         let request = typed::scan(scan);
         let asked = Box::pin(async {
@@ -148,7 +158,7 @@ impl Records<'_> {
 
         match self.context.effects().timeout(SCAN_WAIT_MAX, asked).await {
             Ok(answer) => answer.map_err(|error| ErrorText::of(&error)),
-            Err(_) => Err(ErrorText::of(&not_ready!("log {log} on node {node}, or its archive,"))),
+            Err(_) => Err(ErrorText::of(&not_ready!("{log:#} on node {node}, or its archive,"))),
         }
     }
 }

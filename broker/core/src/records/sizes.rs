@@ -1,4 +1,5 @@
-//! The sizes of logs on disk.
+//! Operators want to know which logs fill the disk of a node. This module reads the sizes of this node's logs
+//! from the metadata of their files.
 
 use tidelog_engine::log::LogReader;
 use tidelog_messages::access::Operation;

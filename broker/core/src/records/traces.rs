@@ -1,4 +1,5 @@
-//! Passes a share of the appends to a tracer. Only with the feature `traces`.
+//! Operators may want traces of appends, but tracing every append would be too expensive. So this module
+//! passes only a sample of the appends to a tracer. It exists only with the feature `traces`.
 //!
 //! An append that is not sampled costs one atomic addition.
 //!
@@ -11,7 +12,7 @@ use tidelog_messages::access::Principal;
 use tidelog_wire::ids::{GroupId, LogId};
 
 use super::Records;
-use super::produce::Acknowledged;
+use super::produce::AcknowledgedBatch;
 use crate::error::BrokerError;
 
 const MILLION: u64 = 1_000_000;
@@ -34,7 +35,7 @@ pub struct AppendTrace<'a> {
     /// Time since its proposal.
     pub took: Duration,
     /// Its outcome.
-    pub result: &'a Result<Acknowledged, BrokerError>,
+    pub result: &'a Result<AcknowledgedBatch, BrokerError>,
 }
 
 pub(crate) struct Tracer {
@@ -63,7 +64,7 @@ impl Records<'_> {
         records: u64,
         bytes: u64,
         took: Duration,
-        result: &Result<Acknowledged, BrokerError>,
+        result: &Result<AcknowledgedBatch, BrokerError>,
     ) {
         let (Some(tracer), Ok(handle)) = (self.shared.tracer.get(), self.context.attached()) else { return };
         if tracer.credit.fetch_add(tracer.per_million, Ordering::Relaxed) % MILLION + tracer.per_million

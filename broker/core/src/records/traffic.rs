@@ -1,15 +1,16 @@
-//! Counts the records and bytes that this node has acknowledged and served, for each channel.
+//! Operators want to know how much each channel is written and read. So each node counts, for each channel,
+//! the records and bytes that it has acknowledged and served.
 //!
-//! The key is the generation, so a channel that is created again starts at 0. A count is one lookup under a lock.
-//! Rates are differences to copies from the last samples.
+//! The key of a counter is the channel's generation, a number that is never reused. So a channel that is
+//! created again under the same name starts at 0. Counting costs one lookup under a lock. A rate is the
+//! difference to a copy of the counter from an earlier sample.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_messages::protocol::Traffic;
 use tidelog_wire::ids::Generation;
-
-use crate::mutex::Mutex;
 
 /// Copies that are kept. The oldest is 10 to 15 s old.
 const COPIES_MAX: usize = 3;
@@ -22,7 +23,8 @@ pub(crate) struct Meters {
     totals: Mutex<Totals>,
     /// The totals at earlier times, the oldest first.
     copies: Mutex<VecDeque<(Duration, Totals)>>,
-    /// The traffic of the channels without series of their own, and their totals when it was last raised.
+    /// The traffic of the channels without metric series of their own, and the totals of these channels when
+    /// that sum was last raised.
     folded: Mutex<(Traffic, Totals)>,
 }
 

@@ -1,13 +1,17 @@
-//! The node retries for a client that takes no answers.
+//! A producer that takes no answers (`acks=0`) never learns that a batch was refused, so it cannot retry. The
+//! node retries for it.
 //!
-//! 1. Such a batch waits for space before its proposal (`super::budget`). The raft core may still be busy, because
-//!    followers and administrators use its memory too.
-//! 2. The node proposes the batch again until the core takes it, or refuses it for another reason. Only then does it
-//!    propose the next batch of the connection, so none overtakes. It does not wait for the commit.
-//! 3. While the key of the log changes, apply may still refuse the batch. Then the node does wait for the outcome.
+//! 1. The batch waits for space in the node's queue of appends before its proposal (`super::budget`). The
+//!    raft core may still be busy, because followers and administrators use its memory too.
+//! 2. The node proposes the batch again while the core is busy, and for up to 10 s while the raft group is
+//!    not ready. Only then does the node propose the next batch of the connection, so no batch overtakes
+//!    another. The node does not wait for the commit.
+//! 3. While the encryption key of the log changes, the replicas may still refuse the batch when they apply
+//!    it. In that case the node does wait for the outcome.
 //! 4. If another node leads, the front-end may forward the batch there.
 //!
-//! A batch is repeated only after an error that says that nothing was appended. So no record is stored twice.
+//! The node repeats a batch only after an error that says that nothing was appended. So no record is stored
+//! twice.
 
 use std::time::Duration;
 
@@ -21,8 +25,8 @@ use tidelog_wire::ids::LogId;
 use tidelog_wire::keys::KeyId;
 
 use super::Records;
-use super::produce::{Acknowledged, Append};
-use crate::effects::{Effects, Later};
+use super::produce::{AcknowledgedBatch, Append};
+use crate::effects::{BoxedFuture, Effects};
 use crate::error::BrokerError;
 use crate::forwarding::is_worth_repeating;
 use crate::place;
@@ -47,8 +51,8 @@ impl AppliedKey {
             .then(|| Self { log, key: node.readers().log_key(log).map(|mark| mark.key) })
     }
 
-    /// Ask after the core has taken the batch. A leader gives a log only the key in its catalogue. If that is still this
-    /// one, no change precedes the batch.
+    /// Ask after the core has taken the batch. A leader gives a log only the key in its catalogue. If the
+    /// catalogue still has this key, no change of the key precedes the batch.
     pub(super) fn is_newest(self, node: &NodeHandle) -> bool {
         node.catalogue().current_key(self.log.generation) == self.key
     }
@@ -58,9 +62,9 @@ impl AppliedKey {
 /// `barrier` waits until the core has decided that, and returns false if it cannot tell, or if apply may refuse the key.
 pub(super) async fn append<T: Send + 'static, F: Future<Output = bool>>(
     effects: &Effects,
-    mut propose: impl FnMut() -> Later<Result<T, BrokerError>>,
+    mut propose: impl FnMut() -> BoxedFuture<Result<T, BrokerError>>,
     mut barrier: impl FnMut() -> F,
-) -> Later<Result<T, BrokerError>> {
+) -> BoxedFuture<Result<T, BrokerError>> {
     let ready_by = effects.after(NOT_READY_MAX);
     loop {
         let mut outcome = propose();
@@ -110,14 +114,14 @@ pub(super) async fn catch_up_catalogue(records: Records<'_>) -> bool {
 }
 
 /// Appends `batch` on the leader of `log`, with the permissions of the client. `None` unless that has acknowledged it.
-pub(super) async fn forward(records: Records<'_>, log: LogId, batch: Bytes) -> Option<Acknowledged> {
+pub(super) async fn forward(records: Records<'_>, log: LogId, batch: Bytes) -> Option<AcknowledgedBatch> {
     let effects = records.context.effects();
     let ready_by = effects.after(NOT_READY_MAX);
     while !effects.has_passed(ready_by) && !records.context.is_stopping() {
         let request = Request::ProduceIf { log, condition: Condition::InHeaders };
         match records.forwarder().route(request, batch.clone()).await {
             Ok(Answer::Produced { base_offset, last_offset, chain, append_time, duplicate }) => {
-                return Some(Acknowledged { base_offset, last_offset, chain, append_time, duplicate });
+                return Some(AcknowledgedBatch { base_offset, last_offset, chain, append_time, duplicate });
             }
             // `route` has paused between its attempts.
             Err(error) if is_worth_repeating(&error) => {}
@@ -141,7 +145,7 @@ mod tests {
             ProposeError::Busy { group: GROUP, retry_after_ms: 1 },
             ProposeError::NotReady { group: GROUP },
         ];
-        let propose = || -> Later<Result<(), BrokerError>> {
+        let propose = || -> BoxedFuture<Result<(), BrokerError>> {
             let Some(refusal) = refusals.pop() else { return Box::pin(pending()) };
             Box::pin(ready(Err(BrokerError::Propose(refusal))))
         };

@@ -1,9 +1,10 @@
-//! Verification of this node's replicas, for clients that check whether all bytes are intact.
+//! Operators want to check that all stored bytes are intact, without slowing down other clients. This module
+//! verifies the replicas of this node.
 //!
-//! A request verifies one piece, which is small enough for a prompt response. One piece is read at
-//! a time, however many clients ask, so that normal reads keep most of the disk's throughput.
+//! A request verifies one piece of a log, which is small enough for a prompt response. The node reads one
+//! piece at a time, however many clients ask. So normal reads keep most of the disk's throughput.
 
-use tidelog_engine::log::Verified;
+use tidelog_engine::log::VerifiedPiece;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{BadRange, VerifiedPart};
 use tidelog_wire::ids::{LogId, Offset};
@@ -23,7 +24,7 @@ impl Records<'_> {
         let (reader, may_lag) = self.context.reader(log, true).await?;
         if may_lag && from > reader.end() {
             // After a restart a replica applies its last entries again.
-            return Err(not_ready!("offset {from} of log {log}"));
+            return Err(not_ready!("offset {from} of {log:#}"));
         }
 
         let verify = move || {
@@ -39,9 +40,10 @@ impl Records<'_> {
             end: bad.offsets.end,
             refused: bad.refused,
         });
-        let Verified { next, bytes, contents, compacted: (keys, tombstones), dropped_offsets, .. } = verified;
+        let VerifiedPiece { next, bytes, contents, compacted: (keys, tombstones), dropped_offsets, .. } =
+            verified;
 
-        // Only replicas that have reached the goal must be equal.
+        // Only replicas that have finished the same compaction must be equal.
         let goal = self.context.open()?.compaction_goal(log).unwrap_or_default();
         let has_reached = keys == goal.keys && tombstones == goal.tombstones;
         let (compacted_to, tombstones_to) =

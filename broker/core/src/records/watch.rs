@@ -1,10 +1,12 @@
-//! Tells a client that follows many logs which of them to read. So its cost follows the records, and not the number
-//! of its logs.
+//! A client may follow thousands of logs, of which only a few get records. Reading all logs for each fetch
+//! would be wasteful. A *watch* tells the client which logs to read, so the cost follows the number of
+//! records and not of logs.
 //!
-//! 1. The client reads a log. If it is at the end, it hands the log to the watch, and stops reading it.
-//! 2. The watch hands the log back when it has new records.
-//! 3. It hands all logs back if a read could have another result for any other reason: a channel was deleted, a group
-//!    was split, or permissions or leaders have changed. It also does that every few seconds, which covers the rest, such as a new log start.
+//! 1. The client reads a log. At the end of the log, it hands the log to the watch, and stops reading it.
+//! 2. The watch hands the log back when the log has new records.
+//! 3. The watch hands all logs back if a read could have another result for any other reason: a channel was
+//!    deleted, a raft group was split, or permissions or leaders have changed. It also does so every few
+//!    seconds, which covers the remaining reasons, such as a new log start.
 //!
 //! The watch reads no record. So each read still checks the permission and the leader.
 
@@ -12,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_engine::log::Subscription;
 use tidelog_messages::protocol::Isolation;
 use tidelog_node::runtime::NodeHandle;
@@ -23,7 +26,6 @@ use super::Records;
 use super::committed::visible_to;
 use crate::context::Context;
 use crate::effects::Deadline;
-use crate::mutex::Mutex;
 
 /// Longest time for which a log is not read.
 const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -35,7 +37,7 @@ const READ_TIMEOUT: Duration = Duration::from_millis(100);
 pub struct LogWatch<K> {
     context: Arc<Context>,
     idle: BTreeMap<K, Subscription>,
-    ready: Arc<Ready<K>>,
+    ready: Arc<ReadyLogs<K>>,
     /// What the reads of the idle logs have seen.
     catalogue: Option<Arc<Catalogue>>,
     leaders: Vec<(GroupId, Term, Option<NodeId>)>,
@@ -44,7 +46,7 @@ pub struct LogWatch<K> {
 }
 
 /// The logs that have new records.
-struct Ready<K> {
+struct ReadyLogs<K> {
     keys: Mutex<BTreeSet<K>>,
     added: Notify,
 }
@@ -59,7 +61,7 @@ impl Records<'_> {
     /// A watch without logs.
     #[must_use]
     pub fn watch<K>(self) -> LogWatch<K> {
-        let ready = Arc::new(Ready { keys: Mutex::default(), added: Notify::new() });
+        let ready = Arc::new(ReadyLogs { keys: Mutex::default(), added: Notify::new() });
         let now = self.context.effects().after(Duration::ZERO);
         let idle = BTreeMap::new();
         let leaders = Vec::new();

@@ -1,17 +1,22 @@
-//! Decides which replica serves a consumer that names its zone (Kafka's KIP-392).
+//! Traffic between zones (Kafka's racks) is slow and often costs money. So a consumer that names its zone may
+//! read from a follower in that zone ([KIP-392]). This module decides which replica serves the consumer.
 //!
-//! 1. The leader refers the consumer to a voter in that zone, if the voter is connected and has caught up. It does
-//!    so only for an offset that it has on its own disk.
-//! 2. That follower serves committed records. Every [`CURRENT_FOR`] it proves with a read index that it has all
-//!    acknowledged ones. So a follower that lags or is cut off does not look like an idle log.
-//! 3. A follower gives no final answer. If it has no proof, or lacks the offset, the consumer returns to the leader.
-//!    So only the leader can make a consumer reset its offset.
-//! 4. If the consumer returns at the same offset, the leader serves it for [`HELD_FOR`]. So the consumer advances,
-//!    whatever is wrong with the follower or with the network to it.
-//! 5. Some clients return after every answer. So if there was nothing to read, the leader refers the consumer again, unless
-//!    it returns as from a timeout, or again and again without a wait.
+//! 1. The leader refers the consumer to a voter in that zone, if the voter is connected and has caught up.
+//!    The leader does so only for an offset that it has on its own disk.
+//! 2. That follower serves committed records. Every [`CURRENT_FOR`], it proves with raft's read index that it
+//!    has all acknowledged records. It skips the proof in a hibernated (idle) raft group, where all replicas
+//!    have every entry. So a follower that lags or is cut off does not look like an idle log.
+//! 3. A follower gives no final answer. If it has no proof, or lacks the offset, the consumer returns to the
+//!    leader. So only the leader can make a consumer reset its offset.
+//! 4. If the consumer returns at the same offset, the leader serves it for [`HELD_FOR`]. So the consumer
+//!    advances, whatever is wrong with the follower or with the network to the follower.
+//! 5. Some clients return to the leader after every answer. So if there was nothing to read, the leader
+//!    refers the consumer again. The exceptions are a consumer that returns as if after a timeout, and a
+//!    consumer that returns again and again without waiting.
 //!
 //! Not here: the reads, which check the permissions (`super::fetch`).
+//!
+//! [KIP-392]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-392%3A+Allow+consumers+to+fetch+from+closest+replica
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -47,7 +52,7 @@ const REFERRAL_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// Where a consumer continues in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadFrom {
+pub struct FetchPosition {
     /// The log.
     pub log: LogId,
     /// The next offset.
@@ -118,11 +123,11 @@ impl ZoneReads {
         zone: &str,
         isolation: Isolation,
         has_address: impl Fn(NodeId) -> bool,
-        reads: &[ReadFrom],
+        reads: &[FetchPosition],
     ) -> Vec<Source> {
         let Ok(handle) = records.context.open() else { return vec![Source::Leader; reads.len()] };
         let catalogue = handle.catalogue();
-        let group_of = |read: &ReadFrom| {
+        let group_of = |read: &FetchPosition| {
             records.context.check_log(Operation::Read, read.log).ok()?;
             place::current_group(handle, &catalogue, read.log).ok()
         };
@@ -138,7 +143,7 @@ impl ZoneReads {
 
         let mut followers = BTreeMap::new();
         let find = |group| follower_in(handle, &catalogue, group, zone).filter(|node| has_address(*node));
-        let mut refer = |(read, group): &(ReadFrom, Option<GroupId>)| {
+        let mut refer = |(read, group): &(FetchPosition, Option<GroupId>)| {
             let group = (*group)?;
             let node = (*followers.entry(group).or_insert_with(|| find(group)))?;
             self.refer(records, handle, *read, isolation, node)
@@ -150,7 +155,7 @@ impl ZoneReads {
         &mut self,
         records: Records<'_>,
         handle: &NodeHandle,
-        read: ReadFrom,
+        read: FetchPosition,
         isolation: Isolation,
         node: NodeId,
     ) -> Option<Source> {
@@ -181,10 +186,10 @@ impl ZoneReads {
         &mut self,
         records: Records<'_>,
         handle: &NodeHandle,
-        reads: &[(ReadFrom, Option<GroupId>)],
+        reads: &[(FetchPosition, Option<GroupId>)],
     ) -> Vec<Source> {
         let effects = records.context.effects();
-        // For each group: whether the consumer is ahead of this replica in one of the logs.
+        // For each raft group: whether the consumer is ahead of this replica in one of the logs.
         let mut groups: BTreeMap<GroupId, bool> = BTreeMap::new();
         for (read, group) in reads.iter().filter_map(|(read, group)| Some((read, (*group)?))) {
             *groups.entry(group).or_default() |=
@@ -196,7 +201,7 @@ impl ZoneReads {
         let checks = groups.into_iter().map(|(group, is_ahead)| async move {
             let status = handle.status(group).filter(|status| follows(status))?;
             let until = proven.get(&group).copied().filter(|_| !is_ahead);
-            // A group hibernates only if all members have every entry. A read index would wake it.
+            // A raft group hibernates only if all members have every entry. A read index would wake it.
             let is_idle = status.hibernated
                 && status.applied == status.last
                 && !is_ahead
@@ -208,7 +213,7 @@ impl ZoneReads {
         });
 
         let current: BTreeMap<GroupId, Deadline> = join_all(checks).await.into_iter().flatten().collect();
-        let source = |(read, group): &(ReadFrom, Option<GroupId>)| {
+        let source = |(read, group): &(FetchPosition, Option<GroupId>)| {
             let serves =
                 group.is_some_and(|group| current.contains_key(&group)) && continues(records, handle, read);
             if serves { Source::ThisFollower } else { Source::Leader }
@@ -225,17 +230,17 @@ fn follows(status: &GroupStatus) -> bool {
 }
 
 /// Whether this replica has the offset, and the history that the consumer has read before it.
-fn continues(records: Records<'_>, handle: &NodeHandle, read: &ReadFrom) -> bool {
+fn continues(records: Records<'_>, handle: &NodeHandle, read: &FetchPosition) -> bool {
     let Some(reader) = handle.reader(read.log) else { return false };
     read.offset <= reader.end()
         && read.last_epoch.is_none_or(|last| records.has_history(&reader, read.offset, last))
 }
 
-/// A voter in `zone` that can serve the logs of `group`. `None` unless this node leads the group.
+/// A voter in `zone` that can serve the logs of `group`. `None` unless this node leads the raft group.
 fn follower_in(handle: &NodeHandle, catalogue: &Catalogue, group: GroupId, zone: &str) -> Option<NodeId> {
     let status = handle.status(group).filter(|status| status.serves)?;
     let in_sync = status.peers.iter().filter(|peer| peer.active && peer.caught_up && !peer.learner);
-    // The peers of a hibernated group look active after their connection has ended.
+    // The peers of a hibernated raft group look active after their connection has ended.
     let serves = |node: &NodeId| handle.connected().contains(node) && handle.serving_nodes().contains(node);
     in_sync.map(|peer| peer.node).filter(|node| catalogue.zone_of(*node) == Some(zone)).find(serves)
 }

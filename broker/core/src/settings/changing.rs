@@ -1,12 +1,16 @@
-//! Changes cluster settings, only after all running nodes have tried them.
+//! A wrong cluster setting would break the archive, the OIDC logins or the schema registry on all nodes at
+//! once. So a change is committed only after all running nodes have tried it.
 //!
-//! 1. This node parses the values. So no secret that somebody pastes into a URL leaves the request.
-//! 2. It begins a trial in the catalogue. From then on, no records are removed from the nodes in reliance on the archive.
-//! 3. It asks each connected member until all have passed, or one has failed.
-//! 4. It commits the values, or cancels the trial. If it dies before, the leader of the meta group cancels it.
+//! 1. This node parses the values first. So a secret that somebody pastes into a URL is refused before it is
+//!    stored or sent to another node.
+//! 2. This node records in the meta group that a *trial* of the new values has begun. During the trial, no node
+//!    removes local records because the archive has them: the change may replace that archive.
+//! 3. This node asks each connected member, until all members have passed the trial or one member has failed.
+//! 4. This node commits the values, or cancels the trial. If this node dies first, the leader of the meta
+//!    group cancels the trial.
 //!
-//! A member that is down does not prevent a change, because an operator may need that during an outage. If it cannot
-//! use the values later, that is a finding.
+//! A member that is down does not prevent a change, because an operator may need the change during an outage.
+//! If that member cannot use the values later, the health check reports it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -135,7 +139,7 @@ impl Settings<'_> {
         }
     }
 
-    /// Stores the object that each node must find in a new directory. Returns its store.
+    /// If the archive moves to a directory, stores an object that each node must find there. Returns its store.
     async fn store_shared_probe(
         self,
         catalogue: &Catalogue,
@@ -229,7 +233,7 @@ fn check_unset(catalogue: &Catalogue, values: &Values) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Without a leader, nobody knows whether only the present archive has records of a group.
+/// Without a leader, nobody knows whether only the present archive has records of a raft group.
 fn check_all_groups(catalogue: &Catalogue, passed: &[PassedTrial]) -> Result<(), Refusal> {
     let is_checked = |group: &GroupId| passed.iter().any(|trial| trial.checked.contains(group));
     let groups = catalogue.channels().flat_map(|channel| channel.logs()).map(|(_, group)| group);

@@ -1,4 +1,6 @@
-//! Why a change of cluster settings is refused. Nothing was changed, and only a person should repeat it.
+//! An operator must learn why a change of cluster settings is refused. After each of these errors, nothing
+//! was changed, and clients are told not to retry by themselves. A trial of the settings on all nodes can take
+//! minutes, and most causes need a person.
 
 use std::ops::Range;
 

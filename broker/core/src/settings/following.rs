@@ -1,10 +1,16 @@
-//! A node follows the cluster settings of its catalogue.
+//! The *cluster settings* have one section each for the archive, the OIDC provider and the schema registry.
+//! They change while a node runs. So each node follows the settings in the replicated metadata:
 //!
-//! - It applies each section whose values have changed. If it cannot, it switches the section off, and retries. It never
-//!   keeps the old values, because an operator may have withdrawn that issuer or that store.
-//! - It checks that it can still read its secrets. A service reads its secret for each use, so it stays on without one.
-//! - It shares its file, so that an added node gets the same services.
-//! - As the leader of the meta group, it cancels a trial that nobody continues.
+//! - It applies each section whose values have changed. If it cannot, it switches the section off, and
+//!   retries. It never keeps the old values, because an operator may have withdrawn the old issuer of tokens or
+//!   the old object store.
+//! - It checks that it can still read the secrets of these services, so that the health check can report a
+//!   missing secret. A service reads its secret for each use, so the service stays on while the secret is
+//!   missing.
+//! - It shares the settings in its configuration file with the cluster, so that an added node gets the same
+//!   services.
+//! - As the leader of the meta group, it cancels an abandoned *trial*: the check of new values on all nodes
+//!   before they are committed. The node that has begun the trial may have died.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +22,7 @@ use tidelog_state::cluster::settings::{SettingsChange, Values, fit_into_entry};
 use tidelog_state::command::MetaCommand;
 use tidelog_wire::ids::GroupId;
 
-use super::{Applied, LocalSettings, Section, Shared};
+use super::{AppliedSettings, LocalSettings, Section, SettingsState};
 
 /// Pause before a node tries an unusable section again, and between two checks of its secrets.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -25,7 +31,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// A trial ends if its coordinator has not asked for so long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(15);
 
-impl Shared {
+impl SettingsState {
     /// Applies the settings that the catalogue has now, and then follows it until the node stops. The node has started with
     /// the values of its file. Does nothing before the broker is attached, and at a second call.
     pub(crate) fn follow(self: &Arc<Self>, local: &Arc<dyn LocalSettings>) {
@@ -70,7 +76,7 @@ impl Shared {
         let settings = catalogue.cluster_settings();
         let over = settings.over_file(&local.file(), settings.set());
         let before = self.applied.lock().clone();
-        let mut applied = Applied { revision: settings.revision(), ..Applied::default() };
+        let mut applied = AppliedSettings { revision: settings.revision(), ..AppliedSettings::default() };
 
         for section in Section::ALL {
             let values = local.resolve(section, &over).and_then(|values| {

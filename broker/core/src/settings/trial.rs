@@ -1,15 +1,18 @@
-//! The part of one node in the trial of cluster settings.
+//! New cluster settings may work on one node and fail on another, for example because of a firewall. So each
+//! node tries them before they are committed. This module is the trial on one node.
 //!
-//! It tries only the sections that would change for it. So a provider that is down prevents no change of the archive.
+//! The node tries only the sections that would change for it. So an OIDC provider that is down prevents no
+//! change of the archive.
 //!
-//! | section | trial |
+//! | section of the settings | what the node checks |
 //! |---|---|
-//! | each | the values agree with the node's file, and no secret would go to an address that the file does not allow |
-//! | OIDC, registry | the service answers |
-//! | archive, if its URL changes | the node can store, read, list and delete an object. The store has the old records of the logs that the node leads |
-//! | archive in a new directory | the node also finds the object that the coordinator has stored there. Otherwise each node might have its own |
+//! | every section | The values are valid together with the node's configuration file. No secret would go to an address that the file does not allow. |
+//! | OIDC provider, schema registry | The service answers. |
+//! | archive, if its URL changes | The node can store, read, list and delete an object. For the logs that the node leads, the new store has the records that only the old archive had. |
+//! | archive in a new directory | The node also finds an object that the node which runs the change has stored there. Otherwise each node might have a separate directory at that path. |
 //!
-//! A store may take longer than a request between nodes. So the trial is a task, and each request returns how far it is.
+//! An object store may take longer than a request between nodes may last. So the trial runs as a task, and
+//! each request returns its progress.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +26,7 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::error::Refusal;
-use super::{ARCHIVE_URL, LocalSettings, Section, Shared};
+use super::{ARCHIVE_URL, LocalSettings, Section, SettingsState};
 use crate::error::{BrokerError, not_ready};
 
 /// Longest wait for a service. A store first repeats its request for 30 s, and then names the cause.
@@ -78,7 +81,7 @@ fn stopped() -> Refusal {
     Refusal::Incomplete { reason: "a node stops".to_owned() }
 }
 
-impl Shared {
+impl SettingsState {
     /// Begins or continues the trial with this token. `None` while it runs.
     pub(super) fn try_values(
         self: &Arc<Self>,

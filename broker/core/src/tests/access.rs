@@ -10,7 +10,7 @@ use tidelog_messages::protocol::{
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::mirrors::{Fetched, MirrorChange};
+use tidelog_state::mirrors::{MirrorChange, SourceFetch};
 use tidelog_state::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch, LogId, ProducerEpoch, TimestampMs};
@@ -92,6 +92,7 @@ const FREE: &[(&str, &str)] = &[
     ("salt_cluster", "a login shows it before a client has any permission"),
     ("scram_keys", "needed before a client has any permission; never sent to one"),
     ("may", "is the check"),
+    ("with_channel_names", "leaves out the names that the client may not see"),
     ("check", "is the check"),
     ("check_creation", "is the check"),
     ("add_expected_leaders", "completes what the client may see"),
@@ -127,30 +128,30 @@ const FREE: &[(&str, &str)] = &[
 ];
 
 /// An operation, and the kinds of resources of which one must allow it.
-type Needs = (Operation, &'static [ResourceKind]);
+type Requirement = (Operation, &'static [ResourceKind]);
 
 const CHANNEL: &[ResourceKind] = &[ResourceKind::Channel];
 const CLUSTER: &[ResourceKind] = &[ResourceKind::Cluster];
-const READ: Needs = (Operation::Read, CHANNEL);
-const WRITE: Needs = (Operation::Write, CHANNEL);
-const CREATE: Needs = (Operation::Create, &[ResourceKind::Channel, ResourceKind::Cluster]);
-const DELETE: Needs = (Operation::Delete, CHANNEL);
-const SEE: Needs = (Operation::Describe, CHANNEL);
-const SEE_GROUP: Needs = (Operation::Describe, &[ResourceKind::ConsumerGroup]);
-const SEE_CLUSTER: Needs = (Operation::Describe, CLUSTER);
-const SEE_ID: Needs = (Operation::Describe, &[ResourceKind::Transaction]);
-const WRITE_ID: Needs = (Operation::Write, &[ResourceKind::Transaction]);
-const CHANGE_CLUSTER: Needs = (Operation::Alter, CLUSTER);
+const READ: Requirement = (Operation::Read, CHANNEL);
+const WRITE: Requirement = (Operation::Write, CHANNEL);
+const CREATE: Requirement = (Operation::Create, &[ResourceKind::Channel, ResourceKind::Cluster]);
+const DELETE: Requirement = (Operation::Delete, CHANNEL);
+const SEE: Requirement = (Operation::Describe, CHANNEL);
+const SEE_GROUP: Requirement = (Operation::Describe, &[ResourceKind::ConsumerGroup]);
+const SEE_CLUSTER: Requirement = (Operation::Describe, CLUSTER);
+const SEE_ID: Requirement = (Operation::Describe, &[ResourceKind::Transaction]);
+const WRITE_ID: Requirement = (Operation::Write, &[ResourceKind::Transaction]);
+const CHANGE_CLUSTER: Requirement = (Operation::Alter, CLUSTER);
 
 /// A method, what it needs, and whether it was denied.
-type Tried = (&'static str, Needs, bool);
+type Attempt = (&'static str, Requirement, bool);
 
-fn denied<T>(name: &'static str, needs: Needs, result: &Result<T, BrokerError>) -> Tried {
+fn denied<T>(name: &'static str, needs: Requirement, result: &Result<T, BrokerError>) -> Attempt {
     (name, needs, matches!(result, Err(BrokerError::Denied { .. })))
 }
 
 /// Calls that read. Each says whether it was denied, or returned nothing.
-async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried> {
+async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Attempt> {
     let records = broker.records();
     let channels = broker.channels();
     let fetches = [LogFetch {
@@ -162,13 +163,16 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
     }];
 
     let limits = FetchLimits { bytes_min: 0, bytes_max: 1, wait: Duration::ZERO };
-    let fetched = records.fetch_many(&fetches, limits, &mut Counted::default()).await.remove(0);
+    let fetched = records.fetch_many(&fetches, limits, &mut CountingBudget::default()).await.remove(0);
     let committed = records
-        .fetch(&FetchRequest { isolation: Isolation::Committed, ..fetch(log, 0) }, &mut Counted::default())
+        .fetch(
+            &FetchRequest { isolation: Isolation::Committed, ..fetch(log, 0) },
+            &mut CountingBudget::default(),
+        )
         .await;
     let earliest = records.offset_at(log, OffsetSpec::Earliest, true).await;
     vec![
-        denied("fetch", READ, &records.fetch(&fetch(log, 0), &mut Counted::default()).await),
+        denied("fetch", READ, &records.fetch(&fetch(log, 0), &mut CountingBudget::default()).await),
         denied("fetch", READ, &committed),
         denied("fetch_many", READ, &fetched),
         denied(
@@ -223,7 +227,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
 }
 
 /// The requests of [`Broker::transactions`], and the native ones of consumer groups. None of them finds anything.
-async fn coordinate(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
+async fn coordinate(broker: &Arc<Broker>, log: LogId) -> Vec<Attempt> {
     let of = broker.transactions();
     let session = TransactionSession::default();
     let run = ProducerEpoch::default();
@@ -257,7 +261,7 @@ fn backup_step() -> BackupStep {
 }
 
 /// Calls that change something, the deletion last.
-async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
+async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Attempt> {
     let channels = broker.channels();
     let cluster = broker.cluster();
     let node = NodeId(0);
@@ -311,7 +315,7 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
         denied(
             "copy_fetched",
             CHANGE_CLUSTER,
-            &broker.records().copy_fetched("east", log, Fetched::default(), Bytes::new(), 0).await,
+            &broker.records().copy_fetched("east", log, SourceFetch::default(), Bytes::new(), 0).await,
         ),
         denied("change_mirror", CHANGE_CLUSTER, &broker.change_mirror("east", 1, MirrorChange::Delete).await),
         denied("delete_channel", DELETE, &channels.delete_channel("orders", None).await),
@@ -411,6 +415,24 @@ async fn every_method_needs_the_right_permission() {
 }
 
 #[tokio::test]
+async fn an_error_names_only_the_channels_that_the_client_may_describe() {
+    let (_node, own) = TestNode::start_with_broker().await;
+    let orders = channel(&own, "orders").await;
+    let salaries = channel(&own, "salaries").await;
+    change_access(&own, AccessRequest::Allow(acl("user:alice", "read", "channel:orders"))).await;
+    let alice = own.serve_as(Principal::User("alice".to_owned()));
+    let shown = |broker: &Broker, log: LogId| {
+        let error = BrokerError::ReadFailed { log, reason: "no disk".to_owned() };
+        broker.with_channel_names(&error.to_string())
+    };
+
+    assert!(shown(&alice, orders).starts_with("E2120 partition 0 of channel `orders`: "));
+    assert!(shown(&own, salaries).starts_with("E2120 partition 0 of channel `salaries`: "));
+    let unnamed = format!("E2120 partition 0 of channel generation {}: ", salaries.generation);
+    assert!(shown(&alice, salaries).starts_with(&unnamed));
+}
+
+#[tokio::test]
 async fn a_connection_follows_the_rules_as_they_change() {
     let (_node, own) = TestNode::start_with_broker().await;
     let orders = channel(&own, "orders-eu").await;
@@ -474,7 +496,7 @@ async fn a_login_ends_with_its_password() {
     };
     assert_eq!(broker.access().scram_keys("alice", ScramHash::Sha256), None);
 
-    let mut last: Option<Later<()>> = None;
+    let mut last: Option<BoxedFuture<()>> = None;
     for password in ["first", "second"] {
         change_access(&broker, set("alice", password)).await;
         if let Some(ended) = last.take() {
@@ -612,7 +634,7 @@ async fn a_waiting_fetch_returns_nothing_after_its_permission_is_withdrawn() {
             any_replica: false,
             isolation: Default::default(),
         }];
-        alice.records().fetch_many(&requests, limits, &mut Counted::default()).await.remove(0)
+        alice.records().fetch_many(&requests, limits, &mut CountingBudget::default()).await.remove(0)
     });
 
     tokio::task::yield_now().await;
@@ -635,7 +657,7 @@ async fn a_client_without_permissions_cannot_tell_channels_apart() {
     for generation in 0..5 {
         let log = LogId { generation: Generation(generation), partition: Partition(0) };
         let error = fetched(&eve, fetch(log, 0)).await.unwrap_err().to_string();
-        let expected = format!("E2270 user:eve has no permission to read log {log};");
+        let expected = format!("E2270 user:eve has no permission to read {log:#};");
         assert!(error.starts_with(&expected), "{error}");
     }
 

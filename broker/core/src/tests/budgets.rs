@@ -306,7 +306,7 @@ async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry
     let send = async |partitions, within| {
         let request = request_for(partitions, &transactional_batch_of(producer, "eve"));
         pipeline
-            .produce(Some(InTransaction { id: "eve-0", protocol: Protocol::New }), request, within)
+            .produce(Some(TransactionContext { id: "eve-0", protocol: Protocol::New }), request, within)
             .await
             .await
     };
@@ -509,7 +509,7 @@ async fn a_user_gets_three_quarters_of_the_open_transactions_of_a_raft_group() {
         let pipeline = client.records().pipeline();
         let request = request_for(partition..partition + 1, &records);
         let produced = pipeline
-            .produce(Some(InTransaction { id: &id, protocol: Protocol::New }), request, LIMITS.request)
+            .produce(Some(TransactionContext { id: &id, protocol: Protocol::New }), request, LIMITS.request)
             .await;
         produced.await.remove(0).result.unwrap()
     };

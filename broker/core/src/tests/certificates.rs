@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::{AccessRequest, Forwarded, Request};
+use tidelog_messages::protocol::{AccessRequest, ForwardedRequest, Request};
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
@@ -45,7 +45,7 @@ async fn a_revoked_administrator_can_do_nothing_also_through_another_node() {
 
     let principal = stolen.principal.clone();
     let request = Request::Cluster;
-    let forwarded = Forwarded {
+    let forwarded = ForwardedRequest {
         is_observer: false,
         principal,
         certificate: Some(id),
@@ -56,7 +56,7 @@ async fn a_revoked_administrator_can_do_nothing_also_through_another_node() {
 
     let service = requests::service(Arc::downgrade(&own.features));
     let answer = service(forwarded.encode().unwrap()).await;
-    assert_eq!(Forwarded::decode_answer(&answer).unwrap(), Err(revoked.reply()));
+    assert_eq!(ForwardedRequest::decode_answer(&answer).unwrap(), Err(revoked.reply()));
 
     change_access(&reissued, AccessRequest::Reinstate { id }).await;
     let events = stolen.monitoring().events(events::NEWEST).await.unwrap().events;

@@ -12,9 +12,9 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_messages::protocol::{ChannelStart, FetchRequest, NewChannel, OffsetSpec};
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
-use super::Counted;
+use super::CountingBudget;
 use crate::test_node::LIMITS;
 use crate::{Broker, BrokerError, Isolation, NewSettings};
 use nodes::{Cluster, TIMEOUT};
@@ -48,7 +48,7 @@ fn fetch(log: LogId, offset: u64, any_replica: bool) -> FetchRequest {
 /// A batch with one record. A leader appends it once, however often it is sent.
 fn first() -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(builder.push(TimestampMs(1), None, Some(b"first"), &[]), Ok(Pushed::Taken));
+    assert_eq!(builder.push(TimestampMs(1), None, Some(b"first"), &[]), Ok(PushOutcome::Taken));
     let stamp = ProducerStamp { id: ProducerId(1), epoch: 0, first_sequence: 0 };
     builder.build(Some(stamp)).unwrap().into_bytes()
 }
@@ -100,7 +100,7 @@ async fn a_request_to_a_node_that_does_not_lead_names_the_leader() {
     .await;
     refused(&cluster, log, "produce", async |broker| broker.records().produce(log, first()).await).await;
     refused(&cluster, log, "fetch", async |broker| {
-        broker.records().fetch(&fetch(log, 0, false), &mut Counted::default()).await
+        broker.records().fetch(&fetch(log, 0, false), &mut CountingBudget::default()).await
     })
     .await;
     refused(&cluster, log, "offset", async |broker| {
@@ -168,15 +168,17 @@ async fn a_replica_answers_for_what_it_has_and_hands_over_its_leadership() {
 
     until(&cluster, "the answers of a follower", async || {
         let (_, follower) = leader_and_follower(&cluster, log).await;
-        let found = follower.records().fetch(&fetch(log, 0, true), &mut Counted::default()).await.unwrap();
+        let found =
+            follower.records().fetch(&fetch(log, 0, true), &mut CountingBudget::default()).await.unwrap();
         assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
         assert_eq!(follower.records().offset_at(log, OffsetSpec::Latest, true).await, Ok(Offset(1)));
 
         // A leader refuses this offset.
-        let ahead = follower.records().fetch(&fetch(log, 9, true), &mut Counted::default()).await.ok()?;
+        let ahead =
+            follower.records().fetch(&fetch(log, 9, true), &mut CountingBudget::default()).await.ok()?;
         assert_eq!((ahead.batches.len(), ahead.next_offset, ahead.high_watermark), (0, Offset(9), Offset(1)));
         follower.begin_stop();
-        let stopping = follower.records().fetch(&fetch(log, 0, true), &mut Counted::default()).await;
+        let stopping = follower.records().fetch(&fetch(log, 0, true), &mut CountingBudget::default()).await;
         assert_eq!(stopping, Err(ProposeError::Stopping.into()));
         Some(())
     })

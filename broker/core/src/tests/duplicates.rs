@@ -17,7 +17,7 @@ fn first_batch(id: ProducerId, records: [Record<'_>; 2], codec: Codec, time: i64
     for ((key, value), later) in records.into_iter().zip([0, time]) {
         let pushed =
             builder.push(TimestampMs(time + later), key.map(str::as_bytes), value.map(str::as_bytes), &[]);
-        assert_eq!(pushed, Ok(Pushed::Taken));
+        assert_eq!(pushed, Ok(PushOutcome::Taken));
     }
     builder.build(Some(ProducerStamp { id, epoch: 0, first_sequence: 0 })).unwrap()
 }
@@ -80,7 +80,7 @@ async fn other_records_are_no_retry_in_a_transaction() {
     let send = async |value| {
         let records = transactional_batch_of(producer, value);
         let batch = PartitionBatch::new(ChannelRef::Name("orders"), 0, records);
-        let transaction = InTransaction { id: "bank", protocol: Protocol::New };
+        let transaction = TransactionContext { id: "bank", protocol: Protocol::New };
         let produced = own.records().pipeline().produce(Some(transaction), vec![batch], Duration::MAX).await;
         produced.await.remove(0).result.unwrap().map(|acknowledged| acknowledged.duplicate)
     };

@@ -5,7 +5,7 @@ use tidelog_messages::protocol::{
     StuckCause, SubscriptionUsage, TakeRequest, UsageAnswer, UsageRequest,
 };
 use tidelog_state::command::Command;
-use tidelog_state::queues::{Opening, QueueCommand};
+use tidelog_state::queues::{QueueCommand, QueueOpening};
 use tidelog_wire::ids::{LogId, TimestampMs};
 
 use super::events::NEWEST;
@@ -39,7 +39,7 @@ async fn take(broker: &Broker, LogId { generation, .. }: LogId) -> Worker {
         acknowledgements: Vec::new(),
     };
 
-    let (taken, _) = broker.queues().take_native(&request, &mut Counted::default()).await.unwrap();
+    let (taken, _) = broker.queues().take_native(&request, &mut CountingBudget::default()).await.unwrap();
     assert_eq!(taken.logs.len(), 1);
     Worker::with_token(taken.holder)
 }
@@ -142,7 +142,7 @@ async fn an_abandoned_queue_is_stuck_until_a_worker_comes_but_the_cluster_stays_
     broker.queues().subscribe("mailer", "jobs", vec![(log, Offset::ZERO)]).await.unwrap();
     assert_eq!(subscription(&broker).await.stuck, [], "a new group has time to start its workers");
 
-    let opening = Opening { unseen: Offset::ZERO..Offset::ZERO, goal_sum: 0 };
+    let opening = QueueOpening { unseen: Offset::ZERO..Offset::ZERO, goal_sum: 0 };
     let handle = node.handle();
     let starts = [0, 1].map(|at| (LogId { partition: Partition(at), ..log }, opening.clone()));
     let queue = handle.catalogue().share_groups().of_channel("jobs").next().unwrap();

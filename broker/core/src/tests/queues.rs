@@ -70,7 +70,7 @@ impl Jobs {
                 time.iter().map(|time| (DELIVER_AT.as_bytes(), Some(time.as_bytes()))).collect();
             assert_eq!(
                 builder.push(TimestampMs(0), Some(key.as_bytes()), Some(b"value"), &headers),
-                Ok(Pushed::Taken)
+                Ok(PushOutcome::Taken)
             );
         }
         self.broker.records().produce(self.log, builder.build(None).unwrap().into_bytes()).await.map(drop)
@@ -86,7 +86,14 @@ impl Jobs {
         let taken = self
             .broker
             .queues()
-            .take(NAME, worker, &[self.log], limits, self.broker.queues().pending(), &mut Counted::default())
+            .take(
+                NAME,
+                worker,
+                &[self.log],
+                limits,
+                self.broker.queues().pending(),
+                &mut CountingBudget::default(),
+            )
             .await
             .unwrap();
 
@@ -455,7 +462,8 @@ async fn a_release_and_a_take_in_one_request_keep_the_last_attempt_alone() {
     let release = Acknowledgement { first: Offset(0), last: Offset(0), kind: RELEASE };
     let released = queues.acknowledge_with_take(NAME, &session, jobs.log, vec![release], &mut pending);
     let limits = TakeLimits { records_max: 9, bytes_max: 1 << 20, wait: Duration::ZERO, asks_in_turn: false };
-    let taken = queues.take(NAME, &session, &[jobs.log], limits, pending, &mut Counted::default()).await;
+    let taken =
+        queues.take(NAME, &session, &[jobs.log], limits, pending, &mut CountingBudget::default()).await;
     assert_eq!((released.await, taken.unwrap().logs), (Ok(()), Vec::new()));
 }
 
@@ -500,7 +508,8 @@ async fn an_accept_and_the_next_take_share_one_entry() {
     // The task of the queue gets its turn, as on another thread.
     tokio::task::yield_now().await;
     let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false };
-    let taken = queues.take(NAME, &worker(2), &[jobs.log], limits, pending, &mut Counted::default()).await;
+    let taken =
+        queues.take(NAME, &worker(2), &[jobs.log], limits, pending, &mut CountingBudget::default()).await;
     assert_eq!((accepted.await, taken.unwrap().logs.len()), (Ok(()), 1));
     assert_eq!(jobs.stored().revision.get(), before.get() + 1);
 }
@@ -780,7 +789,7 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
         let limits = TakeLimits { records_max: 1, bytes_max: 1, wait: Duration::ZERO, asks_in_turn: false };
         let taken = eve
             .queues()
-            .take(NAME, &worker(1), &[log], limits, eve.queues().pending(), &mut Counted::default())
+            .take(NAME, &worker(1), &[log], limits, eve.queues().pending(), &mut CountingBudget::default())
             .await;
         assert_eq!(taken.is_ok_and(|taken| taken.logs.is_empty()), allowed > 0, "{resource}");
     }

@@ -59,7 +59,7 @@ async fn append(broker: &Broker, log: LogId, times: impl IntoIterator<Item = i64
         let third = (time % 3).to_string();
         let headers = [(&b"third"[..], None), (&b"third"[..], Some(third.as_bytes()))];
         let pushed = builder.push(TimestampMs(time), Some(key.as_bytes()), Some(value.as_bytes()), &headers);
-        assert_eq!(pushed.unwrap(), Pushed::Taken);
+        assert_eq!(pushed.unwrap(), PushOutcome::Taken);
     }
 
     let batch =

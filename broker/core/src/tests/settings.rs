@@ -2,7 +2,7 @@
 
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::{LogId, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Records};
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn keyed(keys: &[Option<&str>]) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::Lz4, BuilderLimits::default());
     for key in keys {
         let key = key.map(str::as_bytes);
-        assert_eq!(builder.push(TimestampMs(1), key, Some(b"value"), &[]).unwrap(), Pushed::Taken);
+        assert_eq!(builder.push(TimestampMs(1), key, Some(b"value"), &[]).unwrap(), PushOutcome::Taken);
     }
     builder.build(None).unwrap().into_bytes()
 }
@@ -158,7 +158,7 @@ async fn a_record_whose_time_is_too_far_from_the_clock_is_refused() {
     let refused_by = async |time: i64| {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         for time in [now, time, now] {
-            assert_eq!(builder.push(TimestampMs(time), None, None, &[]).unwrap(), Pushed::Taken);
+            assert_eq!(builder.push(TimestampMs(time), None, None, &[]).unwrap(), PushOutcome::Taken);
         }
 
         let error = broker.records().produce(log, builder.build(None).unwrap().into_bytes()).await.err()?;
@@ -201,7 +201,7 @@ async fn a_channel_raises_its_limit_for_batches_and_the_budget_covers_them() {
     // The batch stays when the limit falls again.
     set(&broker, "max.message.bytes", "100").await.unwrap();
     for refusals in [0, 1] {
-        let mut budget = Counted { refusals, ..Counted::default() };
+        let mut budget = CountingBudget { refusals, ..CountingBudget::default() };
         let found = broker.records().fetch(&fetch(log, 0), &mut budget).await.unwrap();
         assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
         assert_eq!((budget.most, budget.bytes), (large.len(), large.len()));

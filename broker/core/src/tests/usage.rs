@@ -222,7 +222,7 @@ fn attach_expiring_certificates(broker: &Broker) {
 
 #[tokio::test]
 async fn the_operators_page_lists_all_metrics_with_the_texts_of_the_code() {
-    let page = include_str!("../../../../docs/operations/metrics.md");
+    let page = include_str!("../../../../docs/reference/metrics.md");
     let (_node, broker) = TestNode::start_with_broker().await;
     attach_expiring_certificates(&broker);
     broker.counts().observe_request("native", "Produce", PROMPT);

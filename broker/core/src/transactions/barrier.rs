@@ -1,13 +1,20 @@
-//! The barrier of a backup: a state of each data group, such that each transaction is committed in all of them or in none.
+//! A backup copies the raft groups one by one, so it could catch a transaction as committed in one raft group
+//! and as open in another. The *barrier* prevents that: each transaction is committed in all copies or in
+//! none.
 //!
-//! 1. Every coordinator stops deciding commits, and waits until the participants have finished those that it has decided.
-//! 2. The leader of every group copies its state in memory, twice: for the positions of readers, and for the logs.
-//! 3. Every coordinator continues.
+//! 1. Every transaction coordinator (a raft group that decides transactions) gets a *hold*: it stops deciding
+//!    commits. It waits until the participants (the raft groups with the records and offsets) have finished
+//!    the commits that it has already decided.
+//! 2. The leader of every raft group copies its state in memory, twice. The first copy gives the positions of
+//!    readers, and the second copy gives the ends of the logs. So no position in the backup is beyond the end
+//!    of its log.
+//! 3. Every coordinator ends its hold, and decides commits again.
 //!
-//! So each commit is either finished everywhere before the first copy, or decided after the last one. Appends and aborts
-//! continue meanwhile. That is safe, because a restore aborts each transaction that is open in a copy.
+//! So each commit is either finished everywhere before the first copy, or decided after the last copy.
+//! Appends and aborts continue meanwhile. That is safe, because a restore aborts each transaction that is
+//! open in a copy.
 //!
-//! A hold is replicated, so it survives a failover. A timer ends it if the tool does not.
+//! A hold is replicated, so it survives a failover. A timer ends the hold if the backup tool does not.
 //!
 //! Not here: the order of the steps (`tidelog_operations::backup`), and saving the copies (`tidelog_node::maintenance`).
 
@@ -41,7 +48,7 @@ impl Transactions<'_> {
         handle.archive_url().ok_or_else(BrokerError::no_archive)?;
         self.context.check_leads(handle, group)?;
 
-        let not_ready = || not_ready!("the state of group {group}");
+        let not_ready = || not_ready!("the state of raft group {group}");
         let coordinator = self.shared.coordinator.get().ok_or_else(not_ready)?;
         match step {
             BarrierStep::Probe => read_barrier(handle, group, self.context.limits().request).await?,

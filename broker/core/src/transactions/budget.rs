@@ -1,14 +1,18 @@
-//! A principal's share of the open transactions that have records or offsets in one raft group.
+//! A raft group can take part in only a limited number of open transactions, and one principal must not use
+//! them up. So each principal (the identity of a client), except an administrator, gets a share of the open
+//! transactions that have records or offsets in one raft group.
 //!
-//! A participant does not know the owner of a transactional id. So a transaction counts for each principal that may `write`
-//! its id. A client at its share is told to retry, as at the limit itself. It can still commit or abort.
+//! That raft group does not know which principal has begun a transaction. So a transaction counts for each
+//! principal that may `write` its id. A client that has used up its share is told to retry, as if the raft
+//! group were full. It can still commit or abort.
 //!
-//! Not here: the shares of a coordinator, which checks them itself ([`tidelog_state::transactions::Coordinator`]).
+//! Not here: each principal's share of the transactional ids. The raft group that stores the ids checks that
+//! share itself ([`tidelog_state::transactions::Coordinator`]).
 
 use std::sync::Arc;
 
 use tidelog_messages::access::{Operation, ResourceKind};
-use tidelog_state::transactions::{Joined, PARTS_MAX, TransactionRefusal, TransactionState};
+use tidelog_state::transactions::{PARTS_MAX, TransactionRefusal, TransactionScope, TransactionState};
 use tidelog_wire::ids::ProducerId;
 use tidelog_wire::lengths::wide;
 
@@ -19,7 +23,7 @@ use crate::fairness::{Budget, Budgets, Share};
 
 #[derive(Debug)]
 pub(crate) struct TransactionBudgets {
-    /// Only for the verdict. Each coordinator checks this share itself.
+    /// Only counts refusals for `tidelog health`. Each coordinator checks this share itself.
     pub(super) ids: Arc<Budget>,
     parts: Arc<Budget>,
 }
@@ -45,7 +49,7 @@ impl Transactions<'_> {
         self,
         coordinator: &TransactionCoordinator,
         producer: ProducerId,
-        wanted: &Joined,
+        wanted: &TransactionScope,
     ) -> Result<Vec<Share>, BrokerError> {
         let Some(_) = self.context.limited_client() else { return Ok(Vec::new()) };
         let budget = &self.shared.budgets.parts;

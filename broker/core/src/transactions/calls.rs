@@ -1,8 +1,12 @@
-//! What the leaders of two raft groups ask each other about a transaction. Every call can be repeated.
+//! The coordinator of a transaction (the raft group that decides it) and its participants (the raft groups
+//! with its records and offsets) may have their leaders on different nodes. These are the calls and replies
+//! between such leaders. A reply may be lost, so every call can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_state::transactions::{Decision, Joined, TRANSACTION_LOGS_MAX, Transaction, TransactionRefusal};
+use tidelog_state::transactions::{
+    Decision, TRANSACTION_LOGS_MAX, Transaction, TransactionRefusal, TransactionScope,
+};
 use tidelog_wire::encode_enum;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId};
 
@@ -23,7 +27,7 @@ encode_enum! {
     pub(super) enum Call {
         /// To the coordinator: which transaction includes these logs and consumer groups? The new protocol adds them.
         /// `confirms`: answer only after a read barrier.
-        1 = Enter { id: String, producer: ProducerEpoch, protocol: Protocol, wanted: Joined, confirms: bool },
+        1 = Enter { id: String, producer: ProducerEpoch, protocol: Protocol, wanted: TransactionScope, confirms: bool },
         /// To a participant: carry out this decision. The coordinator expects it to have these logs.
         2 = Finish { decision: Decision, logs: BTreeSet<LogId> },
         /// To the coordinator: the timeout of this transaction has passed.
@@ -39,7 +43,8 @@ encode_enum! {
     pub(super) enum Reply {
         /// The transaction is open. It includes all wanted consumer groups, and all wanted logs but the `missing` ones.
         1 = Entered { transaction: Transaction, missing: BTreeSet<LogId>, aborted_in: BTreeSet<LogId> },
-        /// The participant has applied the decision. It has given these of the logs to other groups, which may still need it.
+        /// The participant has applied the decision. It has given these of the logs to other raft groups,
+        /// which may still need it.
         2 = Finished { moved: BTreeMap<LogId, GroupId> as map TRANSACTION_LOGS_MAX },
         /// The coordinator will send its decision.
         3 = Pending,

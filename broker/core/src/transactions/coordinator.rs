@@ -1,8 +1,16 @@
-//! The steps of a transaction on the leaders of its coordinator and of its participants.
+//! A raft entry changes the state of only one raft group, so some node must drive a transaction from one raft
+//! group to the next. This module has these steps, for two roles. The leader of the *transaction
+//! coordinator*, the raft group that stores the transactional id, decides the transaction and tells the
+//! participants. The leader of a *participant*, a raft group with records or offsets of the transaction, asks
+//! the coordinator for a *permit* before it stores them. The permit confirms that the transaction is open and
+//! includes this log or consumer group.
 //!
-//! A step that meets a passing state waits and tries again until its deadline, because clients sleep for up to a second
-//! after `CONCURRENT_TRANSACTIONS`. A [`Call`] from another node never waits for a further call: the RPCs to a node are
-//! few, and two nodes could block each other.
+//! A step may meet a temporary state, such as a previous transaction that is still ending. The step then
+//! waits and retries until its deadline. Returning `CONCURRENT_TRANSACTIONS` would be slower, because clients
+//! sleep for up to a second after that error.
+//!
+//! A [`Call`] from another node never waits for a further call. Only a few RPCs to a node can be open, so two
+//! nodes could block each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,8 +25,8 @@ use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::groups::coordinator_name;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::transactions::{
-    Decision, Joined, Permit, Phase, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand,
-    TransactionRefusal, TransactionState, Transactional,
+    Decision, Permit, Phase, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand, TransactionRefusal,
+    TransactionScope, TransactionState, TransactionalIdState,
 };
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex};
@@ -27,7 +35,7 @@ use tidelog_wire::records::TransactionEnd;
 use super::calls::{Call, Protocol, Reply};
 use super::ends::{Cause, Ends};
 use super::late_batches::Exemptions;
-use super::late_offsets::LastFinished;
+use super::late_offsets::LastTransaction;
 use super::peers::{self, Peers};
 use crate::effects::{Deadline, Effects};
 use crate::error::{BrokerError, not_ready};
@@ -38,7 +46,7 @@ const CALL_MAX: Duration = Duration::from_secs(1);
 /// First and longest pause before a step is repeated.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
-/// Carries out the steps of transactions on one node. Clones are the same one.
+/// Carries out the steps of transactions on one node. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct TransactionCoordinator {
     pub(crate) node: NodeHandle,
@@ -170,7 +178,8 @@ impl TransactionCoordinator {
             all.filter(|group| *group != coordinator_group).collect::<BTreeSet<_>>()
         };
 
-        // A group is not lost while a replica here has its leader. So most commits need no current catalogue.
+        // A raft group is not lost while a replica here has its leader. So most commits need no current
+        // catalogue.
         let is_alive =
             |group: &GroupId| self.node.status(*group).is_some_and(|status| status.leader.is_some());
         if !others().iter().all(is_alive) && !self.node.confirm_catalogue(self.left(deadline)).await {
@@ -262,11 +271,12 @@ impl TransactionCoordinator {
         Ok(())
     }
 
-    /// Has the groups in `joined` apply the decision, then the groups to which they have given its logs, and so on. Each round
-    /// has higher ids for its logs, so this ends. A later split needs nothing: its child inherits the result.
+    /// Has the raft groups in `joined` apply the decision, then the groups to which they have given its logs,
+    /// and so on. Each round has higher ids for its logs, so this ends. A later split needs nothing: its
+    /// child inherits the result.
     async fn finish_everywhere(
         &self,
-        mut joined: Joined,
+        mut joined: TransactionScope,
         decision: Decision,
         deadline: Deadline,
     ) -> Result<(), BrokerError> {
@@ -287,7 +297,10 @@ impl TransactionCoordinator {
 
             let moved = join_all(calls).await;
             is_complete &= moved.iter().all(Option::is_some);
-            joined = Joined { logs: moved.into_iter().flatten().flatten().collect(), ..Joined::default() };
+            joined = TransactionScope {
+                logs: moved.into_iter().flatten().flatten().collect(),
+                ..TransactionScope::default()
+            };
             finished = None;
             if seeded!(FinishOnlyInParent) {
                 break;
@@ -296,7 +309,8 @@ impl TransactionCoordinator {
         if is_complete { Ok(()) } else { Err(TransactionRefusal::Ending.into()) }
     }
 
-    /// Has `group` apply the decision, if there is one. Returns the new groups of the `logs` that have left it, or `None` without an answer.
+    /// Has `group` apply the decision, if there is one. Returns the new raft groups of the `logs` that have
+    /// left it, or `None` without an answer.
     async fn finish_in(
         &self,
         group: GroupId,
@@ -307,16 +321,22 @@ impl TransactionCoordinator {
         let Some(decision) = decision else { return Some(self.moved(group, logs)) };
         match self.call(group, &Call::Finish { decision, logs: logs.clone() }, deadline).await {
             Some(Reply::Finished { moved }) if moved.values().all(|child| *child > group) => Some(moved),
-            // A lost group has nothing left to finish. The call has confirmed the catalogue, which has its children.
+            // A lost raft group has nothing left to finish. The call has confirmed the catalogue, which has
+            // its children.
             Some(Reply::Past) => Some(self.moved(group, logs)),
             _ => None,
         }
     }
 
-    /// The new groups of the `logs` that have left `group`, as far as this node knows.
+    /// The new raft groups of the `logs` that have left `group`, as far as this node knows.
     fn moved(&self, group: GroupId, logs: BTreeSet<LogId>) -> BTreeMap<LogId, GroupId> {
         let placed = logs.into_iter().map(|log| (log, place::group_since(&self.node, group, log)));
-        placed.filter(|(_, now)| *now != group).collect()
+        let moved: BTreeMap<LogId, GroupId> = placed.filter(|(_, now)| *now != group).collect();
+        debug_assert!(
+            moved.values().all(|child| *child > group),
+            "a split gives a log to a raft group with a higher id"
+        );
+        moved
     }
 
     /// Has the participants finish a transaction that is not decided yet. Only for a seeded defect.
@@ -336,12 +356,27 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Has the leader of `group` answer a call. `None` if none has by the deadline. A lost group is [`Reply::Past`].
+    /// Whether this node leads the coordinator of the transaction that `decision` names, and has it as an open one.
+    fn is_still_open(&self, decision: &Decision) -> bool {
+        let serves = self.node.status(decision.coordinator).is_some_and(|status| status.serves);
+        let is_open = self.read(decision.coordinator, |state| {
+            state.coordinator.busy().any(|known| known.phase.open() == Some(decision.number))
+        });
+        serves && is_open == Some(true)
+    }
+
+    /// Has the leader of `group` answer a call. `None` if none has by the deadline. A lost raft group is
+    /// [`Reply::Past`].
     pub(super) async fn call(&self, group: GroupId, call: &Call, deadline: Deadline) -> Option<Reply> {
+        debug_assert!(
+            !matches!(call, Call::Finish { decision, .. } if self.is_still_open(decision)),
+            "a participant finishes a transaction only after its coordinator has decided it"
+        );
+
         let mut backoff = Backoff::until(deadline);
         let mut named = None;
         loop {
-            // An older catalogue may not know that a recovery has continued the group.
+            // An older catalogue may not know that a recovery has continued the raft group.
             if self.is_lost(group)
                 && self.node.confirm_catalogue(self.left(deadline)).await
                 && self.is_lost(group)
@@ -400,7 +435,7 @@ impl TransactionCoordinator {
         &self,
         group: GroupId,
         writer: Writer<'_>,
-        wanted: &Joined,
+        wanted: &TransactionScope,
         confirms: bool,
         deadline: Deadline,
     ) -> Option<Reply> {
@@ -468,8 +503,9 @@ impl TransactionCoordinator {
         logs: BTreeMap<LogId, GroupId>,
         deadline: Deadline,
     ) -> BTreeMap<LogId, Result<Permit, BrokerError>> {
+        let log_count = logs.len();
         let mut permits = BTreeMap::new();
-        let mut wanted = Joined::default();
+        let mut wanted = TransactionScope::default();
         for (log, group) in logs {
             let known = self.read(group, |state| {
                 let part = state.participant.parts().get(&writer.producer.id)?;
@@ -502,6 +538,8 @@ impl TransactionCoordinator {
             });
             permits.insert(log, permit);
         }
+
+        debug_assert_eq!(permits.len(), log_count, "each log gets a permit or an error");
         permits
     }
 
@@ -513,27 +551,28 @@ impl TransactionCoordinator {
         group: GroupId,
         deadline: Deadline,
     ) -> Result<Permit, BrokerError> {
-        let wanted = Joined { consumers: [(name.to_owned(), group)].into(), ..Joined::default() };
+        let wanted =
+            TransactionScope { consumers: [(name.to_owned(), group)].into(), ..TransactionScope::default() };
         Ok(self.ask_coordinator(writer, &wanted, deadline).await?.permit(group))
     }
 
     /// The last transaction that `group` has finished for the producer of `open`.
-    pub(crate) fn last_finished(&self, group: GroupId, open: &Transaction) -> LastFinished {
+    pub(crate) fn last_finished(&self, group: GroupId, open: &Transaction) -> LastTransaction {
         let before_all = Transaction { number: 0, ..open.clone() };
         let last = self.read(group, |state| match state.participant.last_finished(open.producer.id) {
-            Some(number) => LastFinished::Number(number),
-            None if state.participant.may_have_forgotten(&before_all) => LastFinished::Unknown,
-            None => LastFinished::Never,
+            Some(number) => LastTransaction::Number(number),
+            None if state.participant.may_have_forgotten(&before_all) => LastTransaction::Unknown,
+            None => LastTransaction::Never,
         });
-        last.unwrap_or(LastFinished::Unknown)
+        last.unwrap_or(LastTransaction::Unknown)
     }
 
     async fn ask_coordinator(
         &self,
         writer: Writer<'_>,
-        wanted: &Joined,
+        wanted: &TransactionScope,
         deadline: Deadline,
-    ) -> Result<Entered, BrokerError> {
+    ) -> Result<CoordinatorAnswer, BrokerError> {
         if wanted.count() > TRANSACTION_LOGS_MAX {
             return Err(TransactionRefusal::TooLarge.into());
         }
@@ -555,7 +594,9 @@ impl TransactionCoordinator {
                 Some(Reply::Refused(refusal)) => return Err(refusal.into()),
                 Some(Reply::Past) => return Err(TransactionRefusal::UnknownProducer.into()),
                 _ => {
-                    return Err(not_ready!("group {coordinator_group}, the home of the transaction,"));
+                    return Err(not_ready!(
+                        "raft group {coordinator_group}, which coordinates the transaction,"
+                    ));
                 }
             };
 
@@ -563,7 +604,7 @@ impl TransactionCoordinator {
                 self.read(*group, |state| state.participant.may_have_forgotten(&transaction)) == Some(true)
             };
             if confirms || !participants.iter().any(may_have_forgotten) {
-                return Ok(Entered { transaction, missing, aborted_in, confirmed_at });
+                return Ok(CoordinatorAnswer { transaction, missing, aborted_in, confirmed_at });
             }
             confirmed_at = participants.iter().map(|group| (*group, self.node.applied(*group))).collect();
         }
@@ -571,14 +612,14 @@ impl TransactionCoordinator {
 }
 
 /// The answer of a coordinator, and for each participant the entry that it had applied before a confirmed question.
-struct Entered {
+struct CoordinatorAnswer {
     transaction: Transaction,
     missing: BTreeSet<LogId>,
     aborted_in: BTreeSet<LogId>,
     confirmed_at: BTreeMap<GroupId, RaftIndex>,
 }
 
-impl Entered {
+impl CoordinatorAnswer {
     fn permit(&self, group: GroupId) -> Permit {
         let confirmed_at = self.confirmed_at.get(&group).copied().unwrap_or_default();
         Permit { transaction: self.transaction.clone(), follows_abort: false, confirmed_at }
@@ -586,7 +627,11 @@ impl Entered {
 }
 
 /// What the state of an id says about the `wanted` logs and consumer groups.
-fn entered(known: Option<&Transactional>, producer: ProducerEpoch, wanted: &Joined) -> Reply {
+fn entered(
+    known: Option<&TransactionalIdState>,
+    producer: ProducerEpoch,
+    wanted: &TransactionScope,
+) -> Reply {
     let Some(known) = known else { return Reply::Refused(TransactionRefusal::UnknownProducer) };
     if let Err(refusal) = known.check(producer) {
         return Reply::Refused(refusal);

@@ -1,4 +1,6 @@
-//! Counts the decisions that this node has taken as the leader of a coordinator, for the metrics.
+//! Operators want to know why transactions end: by a commit, an abort, a timeout or another cause. This
+//! module counts, for the metrics, the decisions that this node has taken as the leader of a transaction
+//! coordinator, the raft group that stores a transactional id.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,11 +1,15 @@
-//! The open transactions of each log, as operators see them. The oldest one holds readers of committed records back.
+//! The oldest open transaction of a log holds back all readers of committed records, so operators need to
+//! find it. This module lists the open transactions of each log, and aborts copied transactions.
 //!
-//! The log knows where a transaction begins, and its raft group knows the transactional id. A transaction without an id
-//! was copied by a restore or a mirror. Apply changes both one after the other, so a new transaction may look copied for a moment.
-//! That is harmless: apply refuses to end such a transaction as a copied one.
+//! The log knows where a transaction begins, and its raft group knows the transactional id. A transaction
+//! without an id is a *copied* transaction: a restore or a mirror has brought its records, and no producer
+//! here can end it. Apply changes the log and the state of the raft group one after the other, so a new
+//! transaction may look copied for a moment. That is harmless: apply refuses to end such a transaction as a
+//! copied transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use parking_lot::Mutex;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{EventKind, OpenRecords, OpenSelection, Owner, TRANSACTIONS_PER_ANSWER_MAX};
 use tidelog_node::runtime::NodeHandle;
@@ -18,11 +22,10 @@ use tidelog_wire::records::TransactionEnd;
 
 use super::Transactions;
 use crate::error::{BrokerError, not_ready};
-use crate::mutex::Mutex;
 use crate::place::{self, log_barrier, read_barrier};
 
 /// When this node first saw a copied transaction hold a log back. No replicated state has the time of its copy.
-pub(super) type FirstSeen = Mutex<BTreeMap<(LogId, Offset), TimestampMs>>;
+pub(super) type FirstSeenTimes = Mutex<BTreeMap<(LogId, Offset), TimestampMs>>;
 
 impl Transactions<'_> {
     /// The oldest open transaction of each log that this node leads, the oldest first. Reads only memory.
@@ -58,7 +61,7 @@ impl Transactions<'_> {
         let has_logs =
             |known: &Catalogue| known.channels().any(|one| one.is_live() && one.groups.contains(&group));
 
-        // A group without logs may have no leader for good.
+        // A raft group without logs may have no leader for good.
         if !has_logs(&node.catalogue())
             && self.context.catch_up_catalogue().await
             && !has_logs(&node.catalogue())
@@ -89,7 +92,7 @@ impl Transactions<'_> {
         // The client could not ask a child that the catalogue lacks.
         let splits = node.readers().splits(group).unwrap_or_default();
         if splits.all().iter().any(|split| catalogue.group(split.plan.child).is_none()) {
-            return Err(not_ready!("the split of group {group}"));
+            return Err(not_ready!("the split of raft group {group}"));
         }
         Ok(page)
     }

@@ -1,9 +1,12 @@
-//! What operators see of transactions, and how they abort one.
+//! Operators need to list transactions, and to abort a transaction that holds readers back. This module
+//! answers these requests.
 //!
-//! A list leaves out what its client may not see. It fails if it could be incomplete for any other reason.
+//! A list leaves out what its client may not see. The request fails if the list could be incomplete for any
+//! other reason.
 //!
-//! An abort goes through the coordinator, as a timeout does, so it cannot tear a transaction. It names the number of the
-//! transaction, so a repetition never hits the next one.
+//! An abort goes through the transaction coordinator (the raft group that decides the transaction), as a
+//! timeout does, so it cannot end only a part of a transaction. The abort names the number of the
+//! transaction, so a retry never hits the next transaction.
 //!
 //! Not here: the open transactions of each log ([`super::held`]).
 
@@ -19,7 +22,7 @@ use tidelog_messages::protocol::{
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::groups::coordinator_name;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::transactions::{Phase, TransactionCommand, TransactionRefusal, Transactional};
+use tidelog_state::transactions::{Phase, TransactionCommand, TransactionRefusal, TransactionalIdState};
 use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 
@@ -32,7 +35,7 @@ use crate::place::{self, read_barrier};
 /// A producer that a log knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerInfo {
-    /// Its run.
+    /// Its id and epoch.
     pub producer: ProducerEpoch,
     /// Sequence of its last record. -1 if the log has only a copied transaction of it.
     pub last_sequence: i32,
@@ -74,7 +77,7 @@ impl<'a> Transactions<'a> {
         let is_follower = node.reader(log).is_some() && self.context.led_group(node, log).is_err();
         let (reader, _) = self.context.reader(log, is_follower).await?;
         let table = node.readers().producers(log);
-        let table = table.ok_or_else(|| not_ready!("log {log}"))?;
+        let table = table.ok_or_else(|| not_ready!("{log:#}"))?;
         let mut open = reader.transactions(|known| known.open().clone());
         let known = table.last_batches().map(|(id, epoch, last)| ProducerInfo {
             producer: ProducerEpoch { id, epoch },
@@ -235,7 +238,7 @@ impl<'a> Transactions<'a> {
         self,
         operation: Operation,
         id: &str,
-    ) -> Result<Option<(&'a TransactionCoordinator, GroupId, Transactional)>, BrokerError> {
+    ) -> Result<Option<(&'a TransactionCoordinator, GroupId, TransactionalIdState)>, BrokerError> {
         let deadline = self.context.deadline();
         let (coordinator, group) = match self.locate(operation, id, deadline).await {
             Err(BrokerError::Transaction(TransactionRefusal::UnknownProducer)) => return Ok(None),
@@ -247,7 +250,7 @@ impl<'a> Transactions<'a> {
     }
 }
 
-fn summary(group: GroupId, id: &str, known: &Transactional) -> TransactionSummary {
+fn summary(group: GroupId, id: &str, known: &TransactionalIdState) -> TransactionSummary {
     let status = match (&known.phase, known.last) {
         (Phase::Open { .. }, _) => TransactionStatus::Open,
         (Phase::Ending { decision, .. }, _) => match decision.end {

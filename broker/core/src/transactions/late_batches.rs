@@ -1,18 +1,27 @@
-//! Keeps the late batches of an aborted transaction out of later ones.
+//! A batch of an aborted transaction may arrive late, on a connection that its client has abandoned. The
+//! batch must not join the next transaction. But with the old protocol (before KIP-890), both transactions
+//! may have the same epoch, and no batch says to which transaction it belongs.
 //!
-//! With the old protocol, these transactions may have the same epoch, and no batch says to which one it belongs. But a
-//! client that waits for an answer retries, and a request on an abandoned connection does not. So in a log with an abort, a
-//! connection is refused until it repeats a batch that was refused in this transaction.
+//! The rule: a client that waits for an answer retries, and a request on an abandoned connection does not. So
+//! if the producer has aborted a transaction in this log, the node refuses the batches of a connection until
+//! the connection repeats a batch that was refused in this transaction.
 //!
-//! **Some clients never skip a sequence number**, and use those of unanswered batches again. One connection of such a
-//! client needs no repetition: the one with the batch that begins the transaction in the log. If that batch is a late one,
-//! the client's own first batch has the same number and other bytes. Apply refuses that, so the client cannot commit.
+//! For example, batch 5 is delayed on connection A. The client aborts, and begins a new transaction on
+//! connection B. The node refuses the first batch on both connections. Only B sends its batch again, so only
+//! B is trusted.
 //!
-//! **Late batches arrive in order.** If the first one does not fit, the next one may, because the client has used the
-//! numbers before it again. So a connection must also repeat a batch after any that was not acknowledged.
+//! **Some clients never skip a sequence number**, and reuse the numbers of unanswered batches. For such a
+//! client, the node saves the retry on one connection: the connection whose batch begins the transaction in
+//! the log. If that batch is a late batch, the client's own first batch has the same number and other bytes.
+//! The log refuses the client's batch, so the client cannot commit.
+//!
+//! **Late batches arrive in order.** If the first late batch does not fit the sequence, the next late batch
+//! may fit, because the client has reused the numbers before it. So a connection must also repeat a batch
+//! after any batch that was not acknowledged.
 
 use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use tidelog_engine::replica::{self, SequenceCheck};
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
@@ -22,8 +31,6 @@ use tidelog_state::transactions::{Permit, TransactionRefusal};
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{GroupId, LogId, ProducerId};
 use tokio::sync::Notify;
-
-use crate::mutex::Mutex;
 
 /// Most logs that a connection remembers. Forgetting one costs another retry.
 const KNOWN_MAX: usize = 16_384;
@@ -63,7 +70,7 @@ enum Proof {
 
 /// What became of a batch that has passed the check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum BatchOutcome {
     Appended,
     Duplicate,
     Unacknowledged,
@@ -71,7 +78,7 @@ pub(crate) enum Fate {
 
 /// How a batch relates to the batches of its producer that a node has applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fit {
+pub(crate) enum SequenceFit {
     /// It is the next one, and the producer has no open transaction in the log.
     Begins,
     /// It is the next one in the open transaction, or repeats a batch of that.
@@ -80,7 +87,7 @@ pub(crate) enum Fit {
     Misfit,
 }
 
-impl Fit {
+impl SequenceFit {
     pub(crate) fn of(node: &NodeHandle, log: LogId, owner: Owner, stamp: &ProducerStamp, count: u32) -> Self {
         let ProducerStamp { id, epoch, first_sequence } = *stamp;
         let batch = replica::ProducerStamp { id, epoch, first_sequence, count };
@@ -105,7 +112,7 @@ impl LateBatches {
         key: Key,
         permit: &Permit,
         sequence: i32,
-        fit: impl FnOnce() -> Fit,
+        fit: impl FnOnce() -> SequenceFit,
         is_exempt: impl FnOnce() -> bool,
     ) -> Result<(), TransactionRefusal> {
         if seeded!(AcceptLateBatch) {
@@ -129,14 +136,21 @@ impl LateBatches {
             Some((Proof::Trusted, true)) => Proof::Trusted,
             // A late batch may go back too, as the retry of one that was answered long ago.
             Some((_, true)) => refused,
-            _ if permit.follows_abort => match fit() == Fit::Begins && is_exempt() {
+            _ if permit.follows_abort => match fit() == SequenceFit::Begins && is_exempt() {
                 true => Proof::Exempt(sequence),
                 false => refused,
             },
             Some((proof, false)) if proof != Proof::Trusted => refused,
-            _ if fit() == Fit::Misfit => Proof::Doubtful(sequence),
+            _ if fit() == SequenceFit::Misfit => Proof::Doubtful(sequence),
             _ => Proof::Trusted,
         };
+        debug_assert!(
+            proof != Proof::Trusted
+                || !permit.follows_abort
+                || last.is_some_and(|last| last.number == number),
+            "after an abort, a connection is not trusted with its first batch of a transaction"
+        );
+
         remember(&mut known, key, StreamProof { epoch: producer.epoch, number, proof });
         if matches!(proof, Proof::Refused(..)) { Err(TransactionRefusal::FollowsAbort) } else { Ok(()) }
     }
@@ -149,13 +163,14 @@ impl LateBatches {
     }
 
     /// Notes the outcome of a batch that has passed the check.
-    pub(crate) fn settle(&self, key: Key, sequence: i32, fate: Fate) {
+    pub(crate) fn settle(&self, key: Key, sequence: i32, fate: BatchOutcome) {
         let mut all = self.known.lock();
         let Some(known) = all.get_mut(&key) else { return };
         if known.proof == Proof::Exempt(sequence) {
-            known.proof = if fate == Fate::Appended { Proof::Trusted } else { Proof::Doubtful(sequence) };
+            known.proof =
+                if fate == BatchOutcome::Appended { Proof::Trusted } else { Proof::Doubtful(sequence) };
             self.settled.notify_one();
-        } else if known.proof == Proof::Trusted && fate == Fate::Unacknowledged {
+        } else if known.proof == Proof::Trusted && fate == BatchOutcome::Unacknowledged {
             known.proof = Proof::Doubtful(sequence);
         }
     }
@@ -179,7 +194,7 @@ fn remember(all: &mut BTreeMap<Key, StreamProof>, key: Key, known: StreamProof) 
     let is_of_producer = |(id, _): &Key| *id == producer;
     let neighbours = || all.range(..key).next_back().into_iter().chain(all.range(key..).next());
     if all.len() >= KNOWN_OF_EARLIER_MAX && !neighbours().any(|(key, _)| is_of_producer(key)) {
-        // Doubts stay, because they keep late batches out.
+        // The entries of untrusted connections stay, because they keep late batches out.
         all.retain(|_, known| known.proof != Proof::Trusted);
     }
     insert(all, key, known);

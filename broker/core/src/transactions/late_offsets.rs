@@ -1,30 +1,33 @@
-//! Keeps the late offsets of a finished transaction out of the next one.
+//! The offsets of a finished transaction may arrive late, and must not join the next transaction. They would
+//! move the consumer group back, or past the input of an aborted transaction. But with the old protocol
+//! (before KIP-890), a `TxnOffsetCommit` does not say to which transaction it belongs.
 //!
-//! With the old protocol, a `TxnOffsetCommit` does not say to which transaction it belongs. A late one would move the
-//! consumer group back, or past the input of an aborted transaction. A client sends its later offsets on a new connection
-//! once it has abandoned a request. So a connection is trusted if it has staged the offsets of the producer's last
-//! transaction in this raft group. Any other connection must repeat its request, which an abandoned one never does.
+//! Once a client has abandoned a request, it sends its later offsets on a new connection. So the node trusts
+//! a connection that has *staged* (stored, but not yet committed) offsets of the producer's open or last
+//! transaction in this raft group. It also trusts every connection if this raft group has never finished a
+//! transaction of the producer. The node refuses the request of any other connection once. A live client
+//! repeats the request, and an abandoned connection never does.
 //!
-//! This does not catch a late request that follows a successful one of the same transaction on its connection.
+//! This rule does not catch a late request that follows a successful request of the same transaction on its
+//! connection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
+use parking_lot::Mutex;
 use tidelog_engine::seeded;
 use tidelog_state::transactions::Transaction;
 use tidelog_wire::ids::{GroupId, ProducerId};
-
-use crate::mutex::Mutex;
 
 /// Most producers, and most refused requests, that a connection remembers. Forgetting one costs another retry.
 const KNOWN_MAX: usize = 1024;
 
 /// The last transaction of a producer that a raft group has finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LastFinished {
+pub(crate) enum LastTransaction {
     Never,
     Number(u64),
-    /// The group may have forgotten one.
+    /// The raft group may have forgotten one.
     Unknown,
 }
 
@@ -47,7 +50,7 @@ impl LateOffsets {
         group: GroupId,
         request: impl Hash,
         open: &Transaction,
-        finished: LastFinished,
+        finished: LastTransaction,
     ) -> bool {
         if seeded!(AcceptLateOffsets) {
             return true;
@@ -55,8 +58,8 @@ impl LateOffsets {
 
         let mut known = self.0.lock();
         let staged = known.staged.get(&(open.producer.id, group)).copied();
-        let has_staged = |number| finished == LastFinished::Number(number) || number == open.number;
-        if finished == LastFinished::Never || staged.is_some_and(has_staged) {
+        let has_staged = |number| finished == LastTransaction::Number(number) || number == open.number;
+        if finished == LastTransaction::Never || staged.is_some_and(has_staged) {
             return true;
         }
 

@@ -1,20 +1,21 @@
-//! Takes calls to the brokers of other nodes, many in one RPC.
+//! Transactions cause many small calls between nodes, but a node may have only a few RPCs open to a peer. So
+//! this module sends many calls in one RPC.
 //!
-//! A node may have only a few RPCs open to a peer. So calls queue while those are in use, and the next RPC takes all that
-//! wait. An idle node sends a call at once.
+//! Calls wait while all RPCs are in use, and the next RPC takes all waiting calls. An idle node sends a call
+//! at once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidelog_node::runtime::NodeHandle;
-use tidelog_state::groups::Opaque;
+use tidelog_state::groups::OpaqueBytes;
 use tidelog_wire::fields::{Field as _, FieldWriter};
 use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::sync::oneshot;
 
 use super::calls::{Call, Reply};
-use crate::mutex::Mutex;
 
 /// The first byte of these RPCs. That of a forwarded request is 0 or 1.
 pub(crate) const FIRST_BYTE: u8 = 2;
@@ -77,7 +78,7 @@ impl Peers {
     }
 
     /// The calls of the next RPC. Without any, the task ends.
-    fn take(&self, to: NodeId) -> Option<(Vec<Opaque>, Vec<oneshot::Sender<Reply>>)> {
+    fn take(&self, to: NodeId) -> Option<(Vec<OpaqueBytes>, Vec<oneshot::Sender<Reply>>)> {
         let mut queues = self.0.lock();
         let queue = queues.entry(to).or_default();
         let mut calls = Vec::new();
@@ -90,7 +91,7 @@ impl Peers {
         {
             if !sender.is_closed() {
                 bytes += call.len();
-                calls.push(Opaque(call));
+                calls.push(OpaqueBytes(call));
                 senders.push(sender);
             }
         }
@@ -102,6 +103,6 @@ impl Peers {
 
 /// The calls in an RPC. `None` if one is malformed.
 pub(super) fn decode(request: &[u8]) -> Option<Vec<(GroupId, Call)>> {
-    let (_, calls) = <(u8, Vec<Opaque>)>::from_bytes(request).ok()?;
+    let (_, calls) = <(u8, Vec<OpaqueBytes>)>::from_bytes(request).ok()?;
     calls.iter().map(|call| <(GroupId, Call)>::from_bytes(&call.0).ok()).collect()
 }

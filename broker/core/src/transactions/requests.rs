@@ -1,16 +1,21 @@
-//! The requests of transactional producers and of operators. Each checks the permissions of its client.
+//! Transactional producers begin, extend and end their transactions with requests to the transaction
+//! coordinator, which is the raft group that stores their transactional id. This module answers these
+//! requests. It also finds the coordinator and checks the permissions, for producers and for operators
+//! (`super::inspection`).
 //!
-//! **Late requests of the old protocol.** An `EndTxn` does not say which transaction it ends, and may arrive during the next
-//! one. But a client that waits for an answer retries, and a request on an abandoned connection does not. So each
-//! connection has a [`TransactionSession`] with the number that it has seen, and the coordinator ends only that transaction.
+//! **Late requests of the old protocol (before KIP-890).** An `EndTxn` does not say which transaction it
+//! ends, and may arrive during the next transaction. But a client that waits for an answer retries, and a
+//! request on an abandoned connection does not. So each connection has a [`TransactionSession`] with the
+//! number of the transaction that it has seen, and the coordinator ends only that transaction.
 
 use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::groups::coordinator_name;
 use tidelog_state::transactions::{
-    EndRule, Joined, TRANSACTION_LOGS_MAX, TransactionCommand, TransactionRefusal,
+    EndRule, TRANSACTION_LOGS_MAX, TransactionCommand, TransactionRefusal, TransactionScope,
 };
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch};
@@ -23,7 +28,6 @@ use super::ends::Cause;
 use super::late_offsets::LateOffsets;
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
-use crate::mutex::Mutex;
 use crate::place;
 
 /// Most transactional ids that a connection remembers.
@@ -60,8 +64,9 @@ impl<'a> Transactions<'a> {
         group.and_then(|group| place::leader_to_ask(&coordinator.node, group)).ok_or_else(no_coordinator)
     }
 
-    /// Begins a new run of the producer of `id`, and fences all earlier ones. Their open transaction is aborted in all
-    /// logs on return. A producer that continues after an error gives its last run as `named`.
+    /// Begins a new run (a producer id and epoch) of the producer of `id`, and fences all earlier runs. Their
+    /// open transaction is aborted in all logs on return. A producer that continues after an error gives its
+    /// last run as `named`.
     pub async fn init(
         self,
         id: &str,
@@ -99,7 +104,7 @@ impl<'a> Transactions<'a> {
         logs: &[LogId],
     ) -> Result<(), BrokerError> {
         let catalogue = self.check_transaction(Operation::Write, id)?.node.catalogue();
-        let mut joined = Joined::default();
+        let mut joined = TransactionScope::default();
         for log in logs {
             self.context.check_log(Operation::Write, *log)?;
             joined.logs.insert(*log, place::group_of(&catalogue, *log)?);
@@ -129,7 +134,8 @@ impl<'a> Transactions<'a> {
         let is_current = node.catalogue().claim(name).is_some()
             || node.confirm_catalogue(self.context.limits().request).await;
         let group = node.catalogue().coordinator_group(name).filter(|_| is_current).ok_or_else(not_ready)?;
-        let joined = Joined { consumers: [(name.to_owned(), group)].into(), ..Joined::default() };
+        let joined =
+            TransactionScope { consumers: [(name.to_owned(), group)].into(), ..TransactionScope::default() };
         self.join(session, id, producer, joined).await
     }
 
@@ -169,7 +175,7 @@ impl<'a> Transactions<'a> {
         session: &TransactionSession,
         id: &str,
         producer: ProducerEpoch,
-        joined: Joined,
+        joined: TransactionScope,
     ) -> Result<(), BrokerError> {
         if joined.count() > TRANSACTION_LOGS_MAX {
             return Err(TransactionRefusal::TooLarge.into());

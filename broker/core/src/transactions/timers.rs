@@ -1,15 +1,18 @@
-//! The timers of transactions. With them, no transaction can hang.
+//! A producer or a leader may fail in the middle of a transaction, and an open transaction holds readers
+//! back. These timers ensure that no transaction can hang.
 //!
-//! Each replica notes when it first sees something that must not last, on a clock that cannot jump. So a failover extends
-//! no timeout, and only a restart does. The leader acts once the time has passed, and again until the thing is gone.
+//! Each replica notes when it first sees a state that must not last, on a monotonic clock. So a failover
+//! extends no timeout, and only a restart does. The leader acts once the time has passed, and acts again
+//! until the state is gone. In the table, the *coordinator* of a transaction is the raft group that decides
+//! it, and a *participant* is a raft group with its records or offsets.
 //!
-//! | the raft group has | after | its leader |
+//! | state of the raft group | the timer fires after | its leader then |
 //! |---|---|---|
-//! | an open transaction as its coordinator | the timeout, or a moment if a recovery has fenced it | aborts it |
-//! | a decided one | a moment | repeats `Finish` |
-//! | a part of a transaction | the timeout and a moment | asks the coordinator, and aborts the part if the coordinator is past it |
-//! | a hold of a backup | [`HOLD_MAX`] | releases it |
-//! | transactional ids | an hour | counts the hour, which removes idle ids |
+//! | It coordinates an open transaction. | the timeout of the transaction, or 0.5 s if an unsafe recovery has fenced the producer | aborts the transaction |
+//! | It has decided a transaction, but not all participants have confirmed that. | 0.5 s | sends the decision to the participants again |
+//! | It is a participant of an unfinished transaction. | the timeout of the transaction, and 1 s more | asks the coordinator, and aborts its own part if the coordinator has ended or does not know the transaction |
+//! | A backup has told it to hold commits back. | [`HOLD_MAX`] | lets commits continue |
+//! | It stores transactional ids. | an hour | counts the hour, which removes the ids that were idle for 7 days |
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -23,7 +26,7 @@ use tidelog_wire::ids::GroupId;
 use tidelog_wire::records::TransactionEnd;
 use tokio::sync::watch;
 
-use super::Shared;
+use super::TransactionsState;
 use super::calls::{Call, Reply};
 use super::coordinator::TransactionCoordinator;
 use super::ends::Cause;
@@ -41,7 +44,7 @@ const ACTIONS_MAX: usize = 512;
 
 /// Something in a raft group that must not last. Numbers are those of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Timed {
+enum TimerKey {
     Open(u64),
     Ending(u64),
     Part(GroupId, u64),
@@ -50,7 +53,7 @@ enum Timed {
 }
 
 /// Runs the timers of all replicas of a node, until its broker stops or is dropped.
-pub(super) async fn run(shared: Weak<Shared>, effects: Effects, stopping: watch::Receiver<bool>) {
+pub(super) async fn run(shared: Weak<TransactionsState>, effects: Effects, stopping: watch::Receiver<bool>) {
     let mut due = BTreeMap::new();
     if seeded!(LoseTimersAtStart) {
         effects.sleep(TICK).await;
@@ -70,8 +73,8 @@ pub(super) async fn run(shared: Weak<Shared>, effects: Effects, stopping: watch:
 /// Begins the actions that are due. Returns when each thing that still exists is due next.
 fn advance(
     coordinator: &TransactionCoordinator,
-    before: &BTreeMap<(GroupId, Timed), Duration>,
-) -> BTreeMap<(GroupId, Timed), Duration> {
+    before: &BTreeMap<(GroupId, TimerKey), Duration>,
+) -> BTreeMap<(GroupId, TimerKey), Duration> {
     let node = &coordinator.node;
     let now = coordinator.effects.now();
     let mut after = BTreeMap::new();
@@ -81,6 +84,7 @@ fn advance(
         coordinator.read(group, |state| {
             for (timed, limit, transaction) in timed(state) {
                 let due = before.get(&(group, timed)).copied().unwrap_or(now.saturating_add(limit));
+                debug_assert!(due < Duration::MAX, "every timer fires at some time, so no transaction hangs");
                 if leads && due <= now {
                     actions.push((due, group, timed, transaction.cloned()));
                 }
@@ -89,7 +93,8 @@ fn advance(
         });
     }
 
-    // Those that have waited longest, so that actions which fail again and again starve no others.
+    // The actions that have waited longest come first, so that actions which fail again and again starve no
+    // others.
     actions.sort_by_key(|(due, ..)| *due);
     for (_, group, timed, transaction) in actions.into_iter().take(ACTIONS_MAX) {
         after.insert((group, timed), now.saturating_add(ATTEMPT_MAX));
@@ -99,16 +104,16 @@ fn advance(
 }
 
 /// Everything that has a timer, with its limit.
-fn timed(state: &TransactionState) -> impl Iterator<Item = (Timed, Duration, Option<&Transaction>)> {
+fn timed(state: &TransactionState) -> impl Iterator<Item = (TimerKey, Duration, Option<&Transaction>)> {
     let timeout = |transaction: &Transaction| Duration::from_millis(transaction.timeout_ms.into());
     let busy = state.coordinator.busy().filter_map(move |known| match &known.phase {
         Phase::Open { transaction, .. } => {
             // No producer gets the last epoch. An unsafe recovery sets it, so nobody can end this transaction.
             let limit = if known.producer.epoch == i16::MAX { TICK } else { timeout(transaction) };
-            Some((Timed::Open(transaction.number), limit, Some(&**transaction)))
+            Some((TimerKey::Open(transaction.number), limit, Some(&**transaction)))
         }
         Phase::Ending { transaction, .. } => {
-            Some((Timed::Ending(transaction.number), TICK, Some(&**transaction)))
+            Some((TimerKey::Ending(transaction.number), TICK, Some(&**transaction)))
         }
         Phase::Idle => None,
     });
@@ -116,15 +121,15 @@ fn timed(state: &TransactionState) -> impl Iterator<Item = (Timed, Duration, Opt
     let parts = state.participant.parts().values().map(move |part| {
         let transaction = &part.transaction;
         (
-            Timed::Part(transaction.coordinator, transaction.number),
+            TimerKey::Part(transaction.coordinator, transaction.number),
             timeout(transaction) + 2 * TICK,
             Some(transaction),
         )
     });
 
-    let holds = state.coordinator.holds().iter().map(|token| (Timed::Hold(*token), HOLD_MAX, None));
+    let holds = state.coordinator.holds().iter().map(|token| (TimerKey::Hold(*token), HOLD_MAX, None));
     let hour =
-        (!state.coordinator.ids().is_empty()).then(|| (Timed::Hour(state.coordinator.hour()), HOUR, None));
+        (!state.coordinator.ids().is_empty()).then(|| (TimerKey::Hour(state.coordinator.hour()), HOUR, None));
     busy.chain(parts).chain(holds).chain(hour)
 }
 
@@ -132,13 +137,13 @@ fn timed(state: &TransactionState) -> impl Iterator<Item = (Timed, Duration, Opt
 async fn act(
     coordinator: TransactionCoordinator,
     group: GroupId,
-    timed: Timed,
+    timed: TimerKey,
     transaction: Option<Transaction>,
 ) {
     let Ok(time) = coordinator.node.stamp(group) else { return };
     let deadline = coordinator.effects.after(ATTEMPT_MAX);
     let command = match (timed, transaction) {
-        (Timed::Open(number), Some(Transaction { id, timeout_ms, .. })) => {
+        (TimerKey::Open(number), Some(Transaction { id, timeout_ms, .. })) => {
             let abort = TransactionCommand::Abort { id: id.clone(), number, spare: None, time };
             if coordinator.decide(group, &id, abort, Cause::Timeout, deadline).await.is_ok() {
                 tracing::info!(transactional_id = ?id, timeout_ms, "a transaction has timed out");
@@ -146,16 +151,16 @@ async fn act(
             }
             return;
         }
-        (Timed::Ending(_), _) if seeded!(ForgetEnding) => return,
-        (Timed::Part(..), Some(transaction)) if seeded!(AbortWithoutAsking) => {
+        (TimerKey::Ending(_), _) if seeded!(ForgetEnding) => return,
+        (TimerKey::Part(..), Some(transaction)) if seeded!(AbortWithoutAsking) => {
             TransactionCommand::Finish(transaction.decision(TransactionEnd::Aborted, time))
         }
-        (Timed::Ending(_), Some(Transaction { id, .. })) => {
+        (TimerKey::Ending(_), Some(Transaction { id, .. })) => {
             return drop(coordinator.settle(group, &id, deadline).await);
         }
-        (Timed::Part(coordinator_group, number), Some(transaction)) => {
-            // A recovery gives the meta group as the coordinator of transactions whose coordinator it does not know.
-            // Their real one must abort them too, or it would acknowledge a later commit.
+        (TimerKey::Part(coordinator_group, number), Some(transaction)) => {
+            // A recovery gives the meta group as the coordinator of transactions whose coordinator it does
+            // not know. Their real coordinator must abort them too, or it would acknowledge a later commit.
             let (coordinators, call) = match coordinator_group {
                 GroupId::META if !coordinator.node.confirm_catalogue(ATTEMPT_MAX).await => return,
                 GroupId::META => (
@@ -179,8 +184,8 @@ async fn act(
             }
             TransactionCommand::Finish(transaction.decision(TransactionEnd::Aborted, time))
         }
-        (Timed::Hold(token), _) => TransactionCommand::Release { token },
-        (Timed::Hour(hour), _) => {
+        (TimerKey::Hold(token), _) => TransactionCommand::Release { token },
+        (TimerKey::Hour(hour), _) => {
             TransactionCommand::Age { hour: hour.saturating_add(1), hours_kept: IDLE_HOURS }
         }
         (_, None) => return,

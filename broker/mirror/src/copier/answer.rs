@@ -1,15 +1,22 @@
-//! What the source's answer for one partition means for its copy. These functions have no effects, and take any bytes.
+//! Checks the source's answer to a fetch of one partition, and turns it into a raft entry for the copy.
 //!
-//! 1. [`Answer::read`] keeps the whole and intact batches at the beginning of the records.
-//! 2. [`Answer::compare`] checks after each interruption that the source still has the last batch of the copy.
-//! 3. [`Answer::entry`] decides about the log start and about the deadline of compaction.
+//! An answer may be cut off or damaged, or come from a log whose history has changed. Such bytes must not
+//! reach the copy. The functions here have no side effects, and accept any bytes.
+//!
+//! 1. [`Answer::read`] keeps the whole and intact batches at the beginning of the answer.
+//! 2. [`Answer::compare`] checks after each interruption that the source still has the last batch of the
+//!    copy.
+//! 3. [`Answer::entry`] builds the entry. It decides about the new log start, and checks whether the source's
+//!    compaction may have removed a tombstone or a transaction marker before the copier fetched it. A tombstone
+//!    that may be missed marks the copy as *unproven*: it may keep a key that the source has deleted. A marker
+//!    that may be missed is an error, because the outcome of a transaction would be unknown.
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes};
 use tidelog_engine::seeded;
 use tidelog_messages::kafka::PartitionData;
-use tidelog_state::mirrors::{Fetched, GAP_PRODUCER};
+use tidelog_state::mirrors::{GAP_PRODUCER, SourceFetch};
 use tidelog_wire::batch::{AnyBatch, BatchError, BatchHeader, BatchLimits, CHAIN_FROM, MAGIC};
 use tidelog_wire::ids::{Chain, Offset, ProducerId};
 use tidelog_wire::limits::MIB;
@@ -47,7 +54,7 @@ pub struct Position {
     pub start: Offset,
     /// Its log end.
     pub end: Offset,
-    /// Its chain there.
+    /// The running hash of its history at the log end.
     pub chain: Chain,
     /// The first offset of each open transaction.
     pub open: BTreeMap<ProducerId, Offset>,
@@ -170,7 +177,7 @@ impl Answer {
     ///
     /// # Errors
     /// The batches do not continue the copy, or an open transaction may have lost its marker.
-    pub fn entry(&self, copy: &Position) -> Result<Option<Fetched>, Fault> {
+    pub fn entry(&self, copy: &Position) -> Result<Option<SourceFetch>, Fault> {
         let Position { end, chain, .. } = *copy;
         // The copy must end between two batches, and a log start may lie inside of one.
         let start = match self.first_offset() {
@@ -194,13 +201,13 @@ impl Answer {
         let keeps_records = start.max(copy.start) < end;
         let is_late = copy.is_late && start <= end && !seeded!(MirrorNoDeadline);
         let is_unproven = is_late && self.lacks_records(copy)? && keeps_records;
-        Ok(Some(Fetched {
+        Ok(Some(SourceFetch {
             end,
             chain,
             start,
             source_end: self.source_end,
             is_unproven,
-            ..Fetched::default()
+            ..SourceFetch::default()
         }))
     }
 

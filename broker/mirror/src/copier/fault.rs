@@ -1,4 +1,10 @@
-//! Why a copy does not advance, and when that halts it.
+//! The reasons why the copier cannot copy a partition, and when each reason *halts* the log. A halted log keeps
+//! its records, but copies nothing more until an operator acts.
+//!
+//! One bad answer may come from a broker that lags behind its cluster, or may be damaged on the way. So most
+//! faults halt a log only if every attempt has met them for some time. Two faults halt it at once: the source
+//! has other records than the copy, or the outcome of a transaction may be lost. Faults that pass by
+//! themselves, such as a lost connection, never halt it.
 
 use std::time::Duration;
 

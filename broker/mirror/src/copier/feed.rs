@@ -1,18 +1,27 @@
-//! One connection to a broker of the source, which fetches for all its subscriptions.
+//! A *feed* is one connection to a broker of the source, which fetches for many partitions.
 //!
-//! - The feed advances each offset itself, so it fetches while the last answer is being committed.
-//! - A subscription with [`UNFINISHED_MAX`] answers leaves the fetches. So a slow log holds no other one back.
-//! - A fetch that waits at the source blocks the connection. So the wait is short after a subscription has come or
-//!   left, because it or its successor will soon want a turn. It doubles from there.
-//! - Any error ends a subscription, and a lost connection ends all. Their followers check the source anew.
+//! A connection for each partition would not scale, but a shared connection must not let one partition delay
+//! the others. The task that copies a partition (its follower) holds a *subscription*, through which it gets
+//! the answers.
+//!
+//! - The feed advances each fetch offset itself. So the next fetch runs while the last answer is being
+//!   committed.
+//! - The feed stops fetching for a subscription that has [`UNFINISHED_MAX`] answers that its follower has not
+//!   stored yet. So a slow log does not hold other logs back.
+//! - A fetch that waits for records at the source blocks the connection. When a subscription begins, ends or
+//!   pauses, its partition will probably soon need a new fetch. So the feed then lowers the wait to 2 ms, and
+//!   doubles it with each fetch up to 500 ms.
+//! - Any error for a partition ends its subscription, and a lost connection ends all subscriptions. Their
+//!   followers then check the source again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidelog_engine::seeded;
 use tidelog_messages::kafka::{
     ApiKey, ErrorCode, FetchPartition, FetchRequest, FetchResponse, ListOffsetsPartition, ListOffsetsRequest,
@@ -22,18 +31,18 @@ use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::limits::KIB;
 use tokio::sync::Notify;
 
+use super::Fault;
 use super::answer::{Answer, offset};
-use super::progress::Seen;
+use super::progress::ObservedEnd;
 use super::session::{Change, Session, Target, Ticket};
-use super::upstream::Shared;
-use super::{Fault, locked};
+use super::upstream::UpstreamContext;
 use crate::source::{Connection, Metadata, SourceError};
 
 /// Most answers of a subscription that wait or are being committed.
 const UNFINISHED_MAX: usize = 2;
 /// Shortest and longest time for which a fetch waits for records, in ms.
 const WAIT_MS: (i32, i32) = (2, 500);
-/// So many full responses fit into the memory of a feed. One subscription holds at most half of them.
+/// The number of full responses that fit into the memory of a feed. One subscription holds at most half of them.
 const RESPONSES_HELD: usize = 2 * UNFINISHED_MAX;
 /// The feed copies an answer that is smaller than one of so many equal parts of its response.
 const SHARED_PARTS_MAX: usize = 16;
@@ -45,12 +54,12 @@ const LATEST: i64 = -1;
 
 /// What a subscription fetches next.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(super) struct NextFetch {
     pub(super) target: Target,
-    /// That of the source's leader, or -1.
+    /// The epoch of the source's leader, or -1.
     pub(super) leader_epoch: i32,
     pub(super) from: Offset,
-    /// That of the batch before `from`, or -1.
+    /// The leader epoch of the batch before `from`, or -1.
     pub(super) last_epoch: i32,
     pub(super) bytes_max: usize,
     /// The source must have a record at `from`, and the first answer with a batch is the last one.
@@ -64,14 +73,14 @@ pub(super) struct Wanted {
 pub(super) struct Delivery {
     pub(super) answer: Answer,
     /// The source's end before this answer, and in it.
-    pub(super) before: Option<Seen>,
-    pub(super) seen: Seen,
-    _memory: Arc<Held>,
+    pub(super) before: Option<ObservedEnd>,
+    pub(super) seen: ObservedEnd,
+    _memory: Arc<MemoryCharge>,
 }
 
 /// Why a subscription has ended.
 #[derive(Clone, Debug)]
-pub(super) enum Ended {
+pub(super) enum EndReason {
     /// The source has refused the offset, or ends before it. These are its bounds.
     Outside {
         start: Offset,
@@ -106,9 +115,9 @@ struct Signals {
 
 /// Bytes that count for the memory of a feed until this is dropped.
 #[derive(Debug)]
-struct Held(Arc<Signals>, usize);
+struct MemoryCharge(Arc<Signals>, usize);
 
-impl Drop for Held {
+impl Drop for MemoryCharge {
     fn drop(&mut self) {
         self.0.held_bytes.fetch_sub(self.1, Ordering::Relaxed);
         self.0.work.notify_one();
@@ -119,25 +128,25 @@ impl Drop for Held {
 struct State {
     slots: BTreeMap<Ticket, Slot>,
     last_ticket: Ticket,
-    /// The subscriptions whose wishes the session does not know.
+    /// The subscriptions whose next fetch the session does not know yet.
     changed: BTreeMap<Ticket, Target>,
-    /// Those that wait for a fetch of their own.
+    /// The subscriptions that wait for a fetch of their own.
     alone: BTreeSet<Ticket>,
     wait_ms: i32,
     /// When the feed sent the last fetch whose response had all changes.
     heard_at: TimestampMs,
-    closed: Option<Ended>,
+    closed: Option<EndReason>,
 }
 
 #[derive(Debug)]
 struct Slot {
-    wanted: Wanted,
+    wanted: NextFetch,
     phase: Phase,
     deliveries: VecDeque<Delivery>,
     /// Whether the follower works on a delivery.
     is_busy: bool,
     start: Offset,
-    seen: Option<Seen>,
+    seen: Option<ObservedEnd>,
     filled: Arc<Notify>,
 }
 
@@ -147,7 +156,7 @@ enum Phase {
     Unheard,
     /// A response without the partition means that its bounds are the same.
     Heard,
-    Ended(Ended),
+    Ended(EndReason),
 }
 
 impl Slot {
@@ -167,9 +176,9 @@ impl Slot {
         }
     }
 
-    fn seen(&self, heard_at: TimestampMs) -> Option<Seen> {
+    fn seen(&self, heard_at: TimestampMs) -> Option<ObservedEnd> {
         let is_heard = matches!(self.phase, Phase::Heard);
-        self.seen.map(|seen| if is_heard { Seen { at: seen.at.max(heard_at), ..seen } } else { seen })
+        self.seen.map(|seen| if is_heard { ObservedEnd { at: seen.at.max(heard_at), ..seen } } else { seen })
     }
 
     /// An ended subscription stays so.
@@ -182,7 +191,7 @@ impl Slot {
 }
 
 impl State {
-    fn end(&mut self, ticket: Ticket, ended: Ended) {
+    fn end(&mut self, ticket: Ticket, ended: EndReason) {
         let Some(slot) = self.slots.get_mut(&ticket) else { return };
         slot.enter(Phase::Ended(ended), self.heard_at);
         slot.filled.notify_one();
@@ -224,14 +233,14 @@ impl State {
         Some(FetchRequest { max_wait_ms, ..request })
     }
 
-    fn deliver(&mut self, ticket: Ticket, answer: Answer, at: TimestampMs, memory: Arc<Held>) {
+    fn deliver(&mut self, ticket: Ticket, answer: Answer, at: TimestampMs, memory: Arc<MemoryCharge>) {
         let Some(slot) = self.slots.get_mut(&ticket) else { return };
         if matches!(slot.phase, Phase::Ended(_)) {
             return;
         }
 
         slot.enter(Phase::Heard, self.heard_at);
-        let seen = Seen { end: answer.source_end, at };
+        let seen = ObservedEnd { end: answer.source_end, at };
         let has_batches = !answer.batches.is_empty();
         let before = slot.seen.replace(seen);
         if !has_batches && slot.start == answer.start && before.is_some_and(|before| before.end == seen.end) {
@@ -246,7 +255,7 @@ impl State {
         self.changed.insert(ticket, slot.wanted.target.clone());
 
         if slot.wanted.is_probe && has_batches {
-            self.end(ticket, Ended::Refused(ApiKey::Fetch, ErrorCode::NONE));
+            self.end(ticket, EndReason::Refused(ApiKey::Fetch, ErrorCode::NONE));
         } else if !slot.is_ready() {
             self.wait_ms = WAIT_MS.0;
         }
@@ -263,7 +272,7 @@ pub(super) struct Subscription {
 
 impl Subscription {
     /// Finishes the last delivery, and waits for the next one.
-    pub(super) async fn next(&self) -> Result<Delivery, Ended> {
+    pub(super) async fn next(&self) -> Result<Delivery, EndReason> {
         loop {
             if let Some(next) = self.take() {
                 return next;
@@ -272,8 +281,8 @@ impl Subscription {
         }
     }
 
-    fn take(&self) -> Option<Result<Delivery, Ended>> {
-        let state = &mut *locked(&self.feed.state);
+    fn take(&self) -> Option<Result<Delivery, EndReason>> {
+        let state = &mut *self.feed.state.lock();
         let slot = state.slots.get_mut(&self.ticket)?;
         let was_ready = slot.is_ready();
         let delivery = slot.deliveries.pop_front();
@@ -290,15 +299,15 @@ impl Subscription {
     }
 
     /// The latest knowledge of the source's end.
-    pub(super) fn seen(&self) -> Option<Seen> {
-        let state = locked(&self.feed.state);
+    pub(super) fn seen(&self) -> Option<ObservedEnd> {
+        let state = self.feed.state.lock();
         state.slots.get(&self.ticket)?.seen(state.heard_at)
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut state = locked(&self.feed.state);
+        let mut state = self.feed.state.lock();
         state.alone.remove(&self.ticket);
         if let Some(slot) = state.slots.remove(&self.ticket) {
             state.changed.insert(self.ticket, slot.wanted.target);
@@ -307,8 +316,8 @@ impl Drop for Subscription {
 }
 
 impl Feed {
-    pub(super) fn subscribe(self: &Arc<Self>, wanted: Wanted) -> Subscription {
-        let mut state = locked(&self.state);
+    pub(super) fn subscribe(self: &Arc<Self>, wanted: NextFetch) -> Subscription {
+        let mut state = self.state.lock();
         let filled = Arc::new(Notify::new());
         state.last_ticket += 1;
 
@@ -336,21 +345,21 @@ impl Feed {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        locked(&self.state).closed.is_some()
+        self.state.lock().closed.is_some()
     }
 
     /// Ends the subscriptions for which `has_moved` holds.
-    pub(super) fn dismiss(&self, news: &Arc<Metadata>, has_moved: impl Fn(&Wanted) -> bool) {
-        let mut state = locked(&self.state);
+    pub(super) fn dismiss(&self, news: &Arc<Metadata>, has_moved: impl Fn(&NextFetch) -> bool) {
+        let mut state = self.state.lock();
         let moved = state.slots.iter().filter(|(_, slot)| has_moved(&slot.wanted));
         for ticket in moved.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
-            state.end(ticket, Ended::Moved(Arc::clone(news)));
+            state.end(ticket, EndReason::Moved(Arc::clone(news)));
         }
     }
 
     /// Ends all subscriptions, also later ones.
-    fn close(&self, ended: Ended) {
-        let mut state = locked(&self.state);
+    fn close(&self, ended: EndReason) {
+        let mut state = self.state.lock();
         for ticket in state.slots.keys().copied().collect::<Vec<_>>() {
             state.end(ticket, ended.clone());
         }
@@ -358,15 +367,15 @@ impl Feed {
     }
 
     /// Fetches from the broker at `address` until the connection fails.
-    pub(super) async fn run(self: Arc<Self>, shared: Arc<Shared>, address: String, has_ids: bool) {
+    pub(super) async fn run(self: Arc<Self>, shared: Arc<UpstreamContext>, address: String, has_ids: bool) {
         let Err(error) = self.fetch_all(&shared, &address, has_ids).await;
         tracing::debug!("{error}");
-        self.close(Ended::Failed(error.into()));
+        self.close(EndReason::Failed(error.into()));
     }
 
     async fn fetch_all(
         &self,
-        shared: &Shared,
+        shared: &UpstreamContext,
         address: &str,
         has_ids: bool,
     ) -> Result<Infallible, SourceError> {
@@ -387,7 +396,7 @@ impl Feed {
 
             let max_bytes = i32::try_from(part.max(16 * KIB).min(shared.burst_bytes())).unwrap_or(i32::MAX);
             let limited = |request| FetchRequest { min_bytes: 1, max_bytes, ..request };
-            let alone = locked(&self.state).next_alone();
+            let alone = self.state.lock().next_alone();
             if let Some(change) = alone {
                 let ticket = change.0;
                 let mut none = Session::none();
@@ -398,7 +407,7 @@ impl Feed {
                 continue;
             }
 
-            let request = locked(&self.state).request(&mut session);
+            let request = self.state.lock().request(&mut session);
             match request {
                 Some(request) => self.fetch(shared, &mut connection, &mut session, limited(request)).await?,
                 None => self.signals.work.notified().await,
@@ -408,20 +417,20 @@ impl Feed {
 
     /// A response for only one partition shows which one the connection cannot carry.
     fn end_alone(&self, ticket: Ticket, error: Option<&SourceError>) {
-        let state = &mut *locked(&self.state);
+        let state = &mut *self.state.lock();
         let Some(slot) = state.slots.get_mut(&ticket) else { return };
         slot.enter(Phase::Unheard, state.heard_at);
         if let Some(SourceError::Malformed { found, .. }) = error {
             let fault =
                 Fault::BadBatch { offset: slot.wanted.from, problem: format!("the broker sent {found}") };
-            state.end(ticket, Ended::Failed(fault));
+            state.end(ticket, EndReason::Failed(fault));
         }
     }
 
     /// Sends one fetch, hands out its answers, and pauses for the rate and the source's quota.
     async fn fetch(
         &self,
-        shared: &Shared,
+        shared: &UpstreamContext,
         connection: &mut Connection,
         session: &mut Session,
         request: FetchRequest,
@@ -442,7 +451,7 @@ impl Feed {
 
         // A throttled response is empty, whatever has changed.
         if is_incremental && !session.is_new() && throttle_time_ms <= 0 {
-            locked(&self.state).heard_at = at;
+            self.state.lock().heard_at = at;
         }
         if !outside.is_empty() {
             Box::pin(self.tell_bounds(connection, &outside)).await?;
@@ -458,16 +467,16 @@ impl Feed {
         answers: Vec<(Ticket, PartitionData)>,
         at: TimestampMs,
         bytes: usize,
-    ) -> Vec<(Ticket, Wanted)> {
+    ) -> Vec<(Ticket, NextFetch)> {
         let memory = self.hold(bytes);
         let mut outside = Vec::new();
         for (ticket, data) in answers {
             let size: usize = data.records.0.iter().map(Bytes::len).sum();
-            let state = &mut *locked(&self.state);
+            let state = &mut *self.state.lock();
             let Some(slot) = state.slots.get_mut(&ticket) else { continue };
-            let Wanted { from, last_epoch, is_probe, .. } = slot.wanted;
+            let NextFetch { from, last_epoch, is_probe, .. } = slot.wanted;
             if ![ErrorCode::NONE, ErrorCode::OFFSET_OUT_OF_RANGE].contains(&data.error_code) {
-                state.end(ticket, Ended::Refused(ApiKey::Fetch, data.error_code));
+                state.end(ticket, EndReason::Refused(ApiKey::Fetch, data.error_code));
             } else if data.diverging_epoch.end_offset >= 0 {
                 let epoch = data.diverging_epoch.epoch;
                 let end = data.diverging_epoch.end_offset;
@@ -475,7 +484,7 @@ impl Feed {
                     "its leader epoch {epoch} ends at offset {end}, and the copy ends in epoch {last_epoch}"
                 );
                 let fault = Fault::Diverged { end: from, evidence };
-                state.end(ticket, Ended::OtherEpoch { epoch, end: offset(end), fault });
+                state.end(ticket, EndReason::OtherEpoch { epoch, end: offset(end), fault });
             } else if data.error_code != ErrorCode::NONE
                 || data.high_watermark < 0
                 || offset(data.high_watermark) < from.plus(is_probe.into())
@@ -494,31 +503,31 @@ impl Feed {
 
                 state.deliver(ticket, answer, at, memory);
                 if let Some(fault) = fault {
-                    state.end(ticket, Ended::Failed(fault));
+                    state.end(ticket, EndReason::Failed(fault));
                 }
             }
         }
         outside
     }
 
-    fn hold(&self, bytes: usize) -> Arc<Held> {
+    fn hold(&self, bytes: usize) -> Arc<MemoryCharge> {
         self.signals.held_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Arc::new(Held(Arc::clone(&self.signals), bytes))
+        Arc::new(MemoryCharge(Arc::clone(&self.signals), bytes))
     }
 
     /// Kafka's refusal of an offset does not say on which side of the log it is.
     async fn tell_bounds(
         &self,
         connection: &mut Connection,
-        outside: &[(Ticket, Wanted)],
+        outside: &[(Ticket, NextFetch)],
     ) -> Result<(), SourceError> {
         let starts = list_offsets(connection, outside, EARLIEST).await?;
         let ends = list_offsets(connection, outside, LATEST).await?;
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         for ((ticket, _), bounds) in outside.iter().zip(starts.into_iter().zip(ends)) {
             let ended = match bounds {
-                (Ok(start), Ok(end)) => Ended::Outside { start, end },
-                (Err(code), _) | (_, Err(code)) => Ended::Refused(ApiKey::ListOffsets, code),
+                (Ok(start), Ok(end)) => EndReason::Outside { start, end },
+                (Err(code), _) | (_, Err(code)) => EndReason::Refused(ApiKey::ListOffsets, code),
             };
             state.end(*ticket, ended);
         }
@@ -529,11 +538,11 @@ impl Feed {
 /// One result for each of the `partitions`, in their order.
 async fn list_offsets(
     connection: &mut Connection,
-    partitions: &[(Ticket, Wanted)],
+    partitions: &[(Ticket, NextFetch)],
     timestamp: i64,
 ) -> Result<Vec<Result<Offset, ErrorCode>>, SourceError> {
     let mut topics: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-    for (_, Wanted { target, leader_epoch, .. }) in partitions {
+    for (_, NextFetch { target, leader_epoch, .. }) in partitions {
         let partition_index = target.partition;
         let current_leader_epoch = *leader_epoch;
         let asked = ListOffsetsPartition { partition_index, current_leader_epoch, timestamp };
@@ -551,7 +560,7 @@ async fn list_offsets(
         found.extend(topic.partitions.iter().map(|one| ((topic.name.as_str(), one.partition_index), one)));
     }
 
-    let results = partitions.iter().map(|(_, Wanted { target, .. })| {
+    let results = partitions.iter().map(|(_, NextFetch { target, .. })| {
         match found.get(&(&*target.topic, target.partition)) {
             Some(one) if one.error_code != ErrorCode::NONE => Err(one.error_code),
             Some(one) if one.offset >= 0 => Ok(offset(one.offset)),

@@ -1,13 +1,21 @@
-//! Copies one partition. Each attempt begins with nothing but the log:
+//! Copies one partition from the source into its log, in the role of a Kafka follower.
 //!
-//! 1. Find the leader at the source, and check the id of the topic.
+//! During any interruption, the source may have recreated the topic, or lost records and used their offsets
+//! again. The copy must not continue with such a different history. So each attempt starts from the log alone,
+//! and checks the source:
+//!
+//! 1. Find the partition's leader at the source, and check the id of the topic.
 //! 2. Fetch the last batch of the copy again, and compare it.
-//! 3. Subscribe at the log end on the same connection, with the epoch of that batch, and propose each answer.
+//! 3. Subscribe at the log end on the same connection, with the leader epoch of that batch, so that the
+//!    source reports a divergence (KIP-320, KIP-595). Propose each answer.
 //!
-//! A new replica of Kafka knows only the epochs of the batches that compaction has left. So it may deny the epoch in step 3
-//! although it has lost nothing. The copy then continues, but is unproven: only its keys can still show a loss.
+//! A new replica of a Kafka partition knows only the epochs of the batches that compaction has left. So Kafka
+//! may report a divergence in step 3 although it has lost nothing. If compaction explains the report, the copy
+//! continues, but is marked *unproven*: only a comparison of its keys with the source's keys can still show a
+//! loss.
 //!
-//! Any fault ends the attempt. The next one follows after a pause, unless the fault halts the log.
+//! Any fault ends the attempt. The next attempt follows after a pause, unless the fault *halts* the log, which
+//! stops the copying until an operator acts.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,7 +27,9 @@ use tidelog_messages::kafka::{ApiKey, ErrorCode};
 use tidelog_messages::protocol::EventKind;
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::mirrors::{CopyNote, Fetched, Halt, LogMode, MirrorMarks, ModeRefusal, epoch_base_above};
+use tidelog_state::mirrors::{
+    CopyNote, Halt, LogMode, MirrorMarks, ModeRefusal, SourceFetch, epoch_base_above,
+};
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::batch::{AnyBatch, BatchLimits, StoredBatch};
 use tidelog_wire::codes::Coded;
@@ -28,7 +38,7 @@ use tidelog_wire::limits::KIB;
 
 use super::Fault;
 use super::answer::{Answer, ENTRY_BYTES, Position, is_filler};
-use super::feed::{Delivery, Ended, Feed, Wanted};
+use super::feed::{Delivery, EndReason, Feed, NextFetch};
 use super::progress::Tracker;
 use super::session::Target;
 use super::upstream::{Upstream, notes_of};
@@ -155,22 +165,22 @@ impl Follower {
 
             self.tracker.note(end, subscription.seen());
             match ended {
-                Ended::Outside { start, .. } if start > end.max(wanted.from) => {
+                EndReason::Outside { start, .. } if start > end.max(wanted.from) => {
                     wanted.from = start;
                     wanted.last_epoch = -1;
                 }
-                Ended::OtherEpoch { epoch, end: epoch_end, fault } if end == wanted.from => {
+                EndReason::OtherEpoch { epoch, end: epoch_end, fault } if end == wanted.from => {
                     if !Box::pin(self.may_have_forgotten(&feed, &wanted, epoch, epoch_end)).await? {
                         return Err(fault);
                     }
                     self.note_doubt().await?;
                     wanted.last_epoch = epoch;
                 }
-                Ended::Outside { .. }
-                | Ended::OtherEpoch { .. }
-                | Ended::Moved(_)
-                | Ended::Refused(..)
-                | Ended::Failed(_) => {
+                EndReason::Outside { .. }
+                | EndReason::OtherEpoch { .. }
+                | EndReason::Moved(_)
+                | EndReason::Refused(..)
+                | EndReason::Failed(_) => {
                     return Err(self.fault_of(ended, end, wanted.leader_epoch));
                 }
             }
@@ -178,7 +188,7 @@ impl Follower {
     }
 
     /// The feed of the partition's leader, and a fetch at the log end.
-    async fn find_leader(&mut self, stale: u64) -> Result<(Arc<Feed>, Wanted), Fault> {
+    async fn find_leader(&mut self, stale: u64) -> Result<(Arc<Feed>, NextFetch), Fault> {
         let metadata = match self.news.take() {
             Some(news) => news,
             None => self.upstream.metadata_after(stale).await?,
@@ -197,7 +207,7 @@ impl Follower {
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => Fault::Deleted,
             code => self.refused(ApiKey::Metadata, code),
         })?;
-        let wanted = Wanted {
+        let wanted = NextFetch {
             target: Target { id: found, ..self.target.clone() },
             leader_epoch: metadata.partition(topic, partition).map_or(-1, |found| found.leader_epoch),
             from: self.local()?.0.end(),
@@ -210,7 +220,7 @@ impl Follower {
     }
 
     /// Compares the batch before `next`, if both sides still have it. Returns its epoch at the source, or -1.
-    async fn check_last_batch(&mut self, feed: &Arc<Feed>, next: &Wanted) -> Result<i32, Fault> {
+    async fn check_last_batch(&mut self, feed: &Arc<Feed>, next: &NextFetch) -> Result<i32, Fault> {
         let (reader, marks) = self.local()?;
         if self.mirrors().handle.log_start(self.log) >= Some(next.from) {
             return Ok(-1);
@@ -225,7 +235,7 @@ impl Follower {
         let Some(size) = self.batch_at(from).await?.map(|batch| batch.bytes().len()) else {
             return Ok(own.unwrap_or(-1));
         };
-        let probe = feed.subscribe(Wanted {
+        let probe = feed.subscribe(NextFetch {
             from,
             bytes_max: size + PROBE_SPARE_BYTES,
             is_probe: true,
@@ -240,7 +250,7 @@ impl Follower {
                     let Some(last) = self.batch_at(from).await? else { break None };
                     break delivery.answer.compare(&last, self.compaction().0)?;
                 }
-                Err(Ended::Outside { start, .. }) if start > from => break None,
+                Err(EndReason::Outside { start, .. }) if start > from => break None,
                 Err(ended) => return Err(self.fault_of(ended, next.from, next.leader_epoch)),
             }
         };
@@ -257,18 +267,18 @@ impl Follower {
     async fn check_earlier_batch(
         &mut self,
         feed: &Arc<Feed>,
-        next: &Wanted,
+        next: &NextFetch,
         mut start: Offset,
     ) -> Result<(), Fault> {
         let mut from = Offset(next.from.get().saturating_sub(1));
         while from > start {
             from = Offset(from.get().saturating_sub(next.from.get() - from.get())).max(start);
-            let probe = feed.subscribe(Wanted { from, is_probe: true, ..next.clone() });
+            let probe = feed.subscribe(NextFetch { from, is_probe: true, ..next.clone() });
             let delivery = loop {
                 match probe.next().await {
                     Ok(delivery) if delivery.answer.start <= from && delivery.answer.batches.is_empty() => {}
                     Ok(delivery) => break delivery,
-                    Err(Ended::Outside { start, .. }) if start > from => return Ok(()),
+                    Err(EndReason::Outside { start, .. }) if start > from => return Ok(()),
                     Err(ended) => return Err(self.fault_of(ended, next.from, next.leader_epoch)),
                 }
             };
@@ -287,7 +297,7 @@ impl Follower {
     async fn may_have_forgotten(
         &mut self,
         feed: &Arc<Feed>,
-        next: &Wanted,
+        next: &NextFetch,
         epoch: i32,
         epoch_end: Offset,
     ) -> Result<bool, Fault> {
@@ -297,12 +307,12 @@ impl Follower {
 
         let (_, mut from) = self.local()?.0.epoch_end(LeaderEpoch(epoch));
         loop {
-            let probe = feed.subscribe(Wanted { from, last_epoch: -1, is_probe: true, ..next.clone() });
+            let probe = feed.subscribe(NextFetch { from, last_epoch: -1, is_probe: true, ..next.clone() });
             from = loop {
                 match probe.next().await.map(|delivery| delivery.answer.first_offset()) {
                     Ok(Some(first)) => return Ok(first >= epoch_end),
                     Ok(None) => {}
-                    Err(Ended::Outside { start, .. }) if start > from => break start,
+                    Err(EndReason::Outside { start, .. }) if start > from => break start,
                     Err(ended) => return Err(self.fault_of(ended, next.from, next.leader_epoch)),
                 }
             };
@@ -317,7 +327,7 @@ impl Follower {
         let is_stored = self.upstream.note(group, vec![(self.log, CopyNote::Unproven)]).await;
         is_stored
             .then_some(())
-            .ok_or_else(|| Fault::not_stored("its group has not stored that it is unproven"))
+            .ok_or_else(|| Fault::not_stored("its raft group has not stored that it is unproven"))
     }
 
     /// The decrypted batch. `None` if only the archive has the offset, or if the source had no record for it.
@@ -353,7 +363,7 @@ impl Follower {
         end: Offset,
         times: [Option<TimestampMs>; 3],
         answer: &Answer,
-    ) -> Result<Option<Fetched>, Fault> {
+    ) -> Result<Option<SourceFetch>, Fault> {
         let handle = &self.mirrors().handle;
         let (reader, _) = self.local()?;
         let (found, chain) = reader.end_and_chain();
@@ -372,7 +382,7 @@ impl Follower {
         };
 
         // Most answers lack no record, so the deadline does not matter.
-        if let Ok(entry @ (None | Some(Fetched { is_unproven: false, .. }))) = answer.entry(&copy) {
+        if let Ok(entry @ (None | Some(SourceFetch { is_unproven: false, .. }))) = answer.entry(&copy) {
             return Ok(entry);
         }
 
@@ -387,14 +397,14 @@ impl Follower {
 
     /// The deadline of compaction counts from the first `entry` that keeps no earlier record. If its answer was asked for long
     /// ago, an entry without batches takes its place. The next attempt then fetches only after that time.
-    async fn check_first_answer(&self, entry: Fetched, asked_at: TimestampMs) -> Result<(), Fault> {
+    async fn check_first_answer(&self, entry: SourceFetch, asked_at: TimestampMs) -> Result<(), Fault> {
         let handle = &self.mirrors().handle;
-        let Fetched { end, chain, start, .. } = entry;
+        let SourceFetch { end, chain, start, .. } = entry;
         let age = handle.append_time().get().abs_diff(asked_at.get());
         if age <= self.compaction().1 / 4 || handle.log_start(self.log).max(Some(start)) < Some(end) {
             return Ok(());
         }
-        self.propose(Fetched { end, chain, start, ..Fetched::default() }, &Answer::default()).await?;
+        self.propose(SourceFetch { end, chain, start, ..SourceFetch::default() }, &Answer::default()).await?;
         Err(Fault::not_stored(format!("the first answer is {age} ms old")))
     }
 
@@ -419,7 +429,7 @@ impl Follower {
             Box::pin(self.check_first_answer(entry, seen.at)).await?;
         }
 
-        let next = self.propose(Fetched { complete_at: Some(seen.at), ..entry }, answer).await?;
+        let next = self.propose(SourceFetch { complete_at: Some(seen.at), ..entry }, answer).await?;
         if entry.start > end && (end > Offset::ZERO || marks.complete_at.is_some()) {
             let handle = &self.mirrors().handle;
             let name = &self.upstream.shared.name;
@@ -436,7 +446,7 @@ impl Follower {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other outcome belongs to the command")]
-    async fn propose(&self, entry: Fetched, answer: &Answer) -> Result<Offset, Fault> {
+    async fn propose(&self, entry: SourceFetch, answer: &Answer) -> Result<Offset, Fault> {
         let records = self.mirrors().broker.records();
         let name = &self.upstream.shared.name;
         let outcome =
@@ -453,25 +463,25 @@ impl Follower {
                 Err(Fault::not_stored(format!("the log first raises its leader epoch above {epoch}")))
             }
             Outcome::Refused(refusal) => Err(Fault::not_stored(refusal)),
-            other => Err(Fault::not_stored(format!("the entry has the outcome {other:?}"))),
+            other => Err(Fault::not_stored(format!("the entry has the unexpected outcome `{other}`"))),
         }
     }
 
     /// The fault of a subscription at a leader with this epoch, for a copy that ends at `end`.
-    fn fault_of(&mut self, ended: Ended, end: Offset, leader_epoch: i32) -> Fault {
+    fn fault_of(&mut self, ended: EndReason, end: Offset, leader_epoch: i32) -> Fault {
         match ended {
-            Ended::Outside { end: found, .. } if found < end && !seeded!(MirrorTrustsSource) => {
+            EndReason::Outside { end: found, .. } if found < end && !seeded!(MirrorTrustsSource) => {
                 let last = self.local().ok().and_then(|(reader, _)| reader.epoch_at(Offset(end.get() - 1)));
                 let may_be_deposed = last.is_some_and(|last| (0..last.get()).contains(&leader_epoch));
                 Fault::Truncated { end, found, may_be_deposed }
             }
-            Ended::Outside { .. } => self.refused(ApiKey::Fetch, ErrorCode::OFFSET_OUT_OF_RANGE),
-            Ended::Moved(news) => {
+            EndReason::Outside { .. } => self.refused(ApiKey::Fetch, ErrorCode::OFFSET_OUT_OF_RANGE),
+            EndReason::Moved(news) => {
                 self.news = Some(news);
                 self.refused(ApiKey::Metadata, ErrorCode::NOT_LEADER_OR_FOLLOWER)
             }
-            Ended::Refused(api, code) => self.refused(api, code),
-            Ended::OtherEpoch { fault, .. } | Ended::Failed(fault) => fault,
+            EndReason::Refused(api, code) => self.refused(api, code),
+            EndReason::OtherEpoch { fault, .. } | EndReason::Failed(fault) => fault,
         }
     }
 

@@ -1,16 +1,22 @@
-//! Up to which time a copy is complete.
+//! Tracks the time up to which a copy is *complete*: the copy has all records that the source had at that
+//! time.
 //!
-//! Each response shows that the source ended at some offset, or before it, when the request was sent. Once the copy
-//! has reached that offset, it is complete up to that time. So the time also advances under a load that never lets
-//! the copy reach the current end.
+//! Under a steady load, a copy never reaches the current end of the source. Yet operators need to know how
+//! much a failover would lose. Each fetch response shows that the source ended at some offset, or before it,
+//! when the request was sent. Once the copy has reached that offset, the copy is complete up to the time of
+//! the request.
+//!
+//! For example, a request at 12:00:00 shows the end 500. When the copy reaches offset 500, it is complete up
+//! to 12:00:00, even if the source is at 600 by then.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{Offset, TimestampMs};
 
+use super::Fault;
 use super::feed::Subscription;
-use super::{Fault, locked};
 
 /// What the leader of a log knows beyond the stored facts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,28 +31,28 @@ pub struct Progress {
 
 /// The source had no record from `end` on at this time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct ObservedEnd {
     pub(super) end: Offset,
     pub(super) at: TimestampMs,
 }
 
 /// The progress of one log.
 #[derive(Debug, Default)]
-pub(super) struct Tracker(Mutex<Known>);
+pub(super) struct Tracker(Mutex<TrackerState>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct TrackerState {
     progress: Progress,
     /// The end of the copy.
     end: Offset,
     /// The oldest end of the source that the copy has not reached.
-    goal: Option<Seen>,
+    goal: Option<ObservedEnd>,
     /// Knows for how long the source has been silent about the partition.
     subscription: Weak<Subscription>,
 }
 
-impl Known {
-    fn see(&mut self, seen: Seen) {
+impl TrackerState {
+    fn see(&mut self, seen: ObservedEnd) {
         self.progress.source_end = self.progress.source_end.max(Some(seen.end));
         if seen.end <= self.end {
             self.progress.complete_at = self.progress.complete_at.max(Some(seen.at));
@@ -58,7 +64,7 @@ impl Known {
 
 impl Tracker {
     pub(super) fn progress(&self) -> Progress {
-        let mut known = locked(&self.0);
+        let mut known = self.0.lock();
         if let Some(seen) = known.subscription.upgrade().and_then(|subscription| subscription.seen()) {
             known.see(seen);
         }
@@ -66,12 +72,12 @@ impl Tracker {
     }
 
     pub(super) fn watch(&self, subscription: &Arc<Subscription>) {
-        locked(&self.0).subscription = Arc::downgrade(subscription);
+        self.0.lock().subscription = Arc::downgrade(subscription);
     }
 
     /// Notes the `end` of the copy and an end of the source. Returns up to which time the copy is complete.
-    pub(super) fn note(&self, end: Offset, seen: Option<Seen>) -> Option<TimestampMs> {
-        let mut known = locked(&self.0);
+    pub(super) fn note(&self, end: Offset, seen: Option<ObservedEnd>) -> Option<TimestampMs> {
+        let mut known = self.0.lock();
         known.end = end;
         for seen in [known.goal.take(), seen].into_iter().flatten() {
             known.see(seen);
@@ -80,6 +86,6 @@ impl Tracker {
     }
 
     pub(super) fn set_fault(&self, fault: Option<&Fault>) {
-        locked(&self.0).progress.error = fault.map(ErrorText::of);
+        self.0.lock().progress.error = fault.map(ErrorText::of);
     }
 }

@@ -1,6 +1,10 @@
-//! The client's side of a fetch session (KIP-227): a request names only the partitions that have changed.
+//! The client's side of a Kafka fetch session (KIP-227).
 //!
-//! A source may refuse or forget a session at any time. The next request then names all partitions, and asks again.
+//! Without a session, each fetch request names all partitions, including thousands of idle partitions. Within
+//! a session, a request names only the partitions that have changed.
+//!
+//! A source may refuse or forget a session at any time. The next request then names all partitions, and asks
+//! for a new session.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +32,7 @@ pub(super) type Change = (Ticket, Target, Option<FetchPartition>);
 #[derive(Debug, Default)]
 pub(super) struct Session {
     id: i32,
-    /// That of the next request. 0 asks for a new session, and -1 for none.
+    /// The session epoch of the next request. 0 asks for a new session, and -1 for none.
     epoch: i32,
     members: BTreeMap<(Arc<str>, i32), Ticket>,
     /// A response has only the name of a topic, or only its id.

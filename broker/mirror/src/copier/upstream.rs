@@ -1,16 +1,21 @@
-//! What the logs of one mirror share on a node: the leaders at the source, the feeds, the rate, and notes of progress.
+//! An *upstream* is the state that all logs of one mirror share on a node. Without it, the source cluster would
+//! get the same request from each log.
 //!
-//! One task asks for the leaders of all partitions, however many followers need them. It also asks regularly and while
-//! a broker is silent, because a deposed leader may keep its connections. The brokers take turns, because such a leader
-//! also names itself.
+//! The logs share the list of partition leaders at the source, the connections to its brokers (*feeds*), the
+//! rate limit, and the raft entries that store the progress of idle logs.
+//!
+//! One task asks for the leaders of all partitions, however many logs need them. A deposed leader may keep
+//! its connections open. So the task also asks regularly, and while a broker does not answer a fetch. It asks
+//! the brokers in turn, because a deposed leader still names itself as the leader.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
 use tidelog_engine::seeded;
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::command::Command;
@@ -19,8 +24,8 @@ use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, Offset};
 use tidelog_wire::lengths::{narrow, wide};
 use tokio::sync::{Notify, watch};
 
-use super::feed::{Feed, Wanted};
-use super::{Fault, Progress, Task, locked};
+use super::feed::{Feed, NextFetch};
+use super::{Fault, Progress, Task};
 use crate::Mirrors;
 use crate::source::{Client, Metadata, SourceError};
 
@@ -45,21 +50,21 @@ const NOTE_PAUSE: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub(super) struct Duties {
     pub(super) topics: Vec<String>,
-    /// In the order of their groups.
+    /// In the order of their raft groups.
     pub(super) logs: Vec<(GroupId, LogId)>,
-    /// Its part of the mirror's bytes per second.
+    /// This node's part of the mirror's bytes per second.
     pub(super) rate: Option<u64>,
     /// How often it stores the progress of idle logs.
     pub(super) note_interval: Duration,
 }
 
 /// The part of an [`Upstream`] that its feeds use.
-pub(super) struct Shared {
+pub(super) struct UpstreamContext {
     pub(super) mirrors: Arc<Mirrors>,
     pub(super) name: String,
     pub(super) cluster_id: String,
     duties: Mutex<Arc<Duties>>,
-    /// When the rate has paid for all fetched bytes.
+    /// The time at which the rate limit allows all bytes that were fetched so far.
     paid_at: Mutex<Duration>,
     lookup_wanted: Notify,
 }
@@ -82,7 +87,7 @@ impl Drop for Memory<'_> {
     }
 }
 
-impl Shared {
+impl UpstreamContext {
     /// A client without connections. It closes its own when it is dropped.
     pub(super) fn client(&self) -> Client {
         self.mirrors.client(&self.name, (!seeded!(MirrorTrustsSource)).then_some(self.cluster_id.as_str()))
@@ -95,7 +100,7 @@ impl Shared {
     }
 
     fn duties(&self) -> Arc<Duties> {
-        Arc::clone(&locked(&self.duties))
+        Arc::clone(&self.duties.lock())
     }
 
     /// Most bytes that the rate allows for one response.
@@ -110,7 +115,7 @@ impl Shared {
             // The time of the fetch itself counts, too.
             let cost = Duration::from_micros(wide(bytes).saturating_mul(1_000_000) / rate);
             let earliest = effects.now().saturating_sub(Duration::from_millis(1_000 / BURSTS_PER_SECOND));
-            let mut paid_at = locked(&self.paid_at);
+            let mut paid_at = self.paid_at.lock();
             *paid_at = earliest.max(*paid_at).saturating_add(cost);
             *paid_at
         });
@@ -121,7 +126,7 @@ impl Shared {
 
         loop {
             // A new rate cancels the debt.
-            let left = until.min(*locked(&self.paid_at)).saturating_sub(effects.now());
+            let left = until.min(*self.paid_at.lock()).saturating_sub(effects.now());
             if left.is_zero() {
                 return;
             }
@@ -149,7 +154,7 @@ type Lookup = (u64, Result<Arc<Metadata>, SourceError>);
 type FeedKey = (String, bool);
 
 pub(super) struct Upstream {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<UpstreamContext>,
     lookups_begun: AtomicU64,
     lookup: watch::Sender<Lookup>,
     feeds: Mutex<BTreeMap<FeedKey, (Arc<Feed>, Task)>>,
@@ -168,7 +173,7 @@ struct Retentions {
 
 impl Upstream {
     pub(super) fn new(mirrors: &Arc<Mirrors>, name: &str, cluster_id: &str) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(UpstreamContext {
             mirrors: Arc::clone(mirrors),
             name: name.to_owned(),
             cluster_id: cluster_id.to_owned(),
@@ -190,9 +195,9 @@ impl Upstream {
     /// Call it before the followers of new logs start.
     pub(super) fn assign(&self, duties: Duties) -> Arc<Duties> {
         let duties = Arc::new(duties);
-        let before = std::mem::replace(&mut *locked(&self.shared.duties), Arc::clone(&duties));
+        let before = std::mem::replace(&mut *self.shared.duties.lock(), Arc::clone(&duties));
         if before.rate != duties.rate {
-            *locked(&self.shared.paid_at) = Duration::ZERO;
+            *self.shared.paid_at.lock() = Duration::ZERO;
         }
         if before.note_interval != duties.note_interval {
             self.request_notes();
@@ -263,8 +268,8 @@ impl Upstream {
 
     /// Ends the subscriptions whose partition has a newer leader or another id, and the feeds that nobody uses.
     fn follow_moves(&self, metadata: &Arc<Metadata>) {
-        locked(&self.feeds).retain(|(address, _), (feed, _)| {
-            feed.dismiss(metadata, |Wanted { target, leader_epoch, .. }| {
+        self.feeds.lock().retain(|(address, _), (feed, _)| {
+            feed.dismiss(metadata, |NextFetch { target, leader_epoch, .. }| {
                 let id = metadata.topics.get(&*target.topic).map_or(target.id, |topic| topic.topic_id);
                 let epoch =
                     metadata.partition(&target.topic, target.partition).map(|found| found.leader_epoch);
@@ -279,7 +284,7 @@ impl Upstream {
 
     /// The feed of a broker. It connects anew if the last one has failed.
     pub(super) fn feed(&self, address: &str, has_ids: bool) -> Arc<Feed> {
-        let mut feeds = locked(&self.feeds);
+        let mut feeds = self.feeds.lock();
         let key = (address.to_owned(), has_ids);
         if let Some((feed, _)) = feeds.get(&key).filter(|(feed, _)| !feed.is_closed()) {
             return Arc::clone(feed);
@@ -323,7 +328,7 @@ impl Upstream {
         base: i32,
     ) -> Result<(), Fault> {
         let _turn = self.raising.lock().await;
-        let Shared { mirrors, name, .. } = &*self.shared;
+        let UpstreamContext { mirrors, name, .. } = &*self.shared;
         let catalogue = mirrors.catalogue();
         let is_needed = catalogue.channel_of(generation).is_some_and(|channel| channel.epoch_base < epoch);
         let Some(mirror) = catalogue.mirror(name).filter(|_| is_needed) else { return Ok(()) };

@@ -1,4 +1,8 @@
-//! Why a job is not ok. The report names the partition, so the messages do not.
+//! The commands `mirror verify`, `mirror copy-tail` and `mirror failback` run their long parts as *jobs* on the
+//! nodes. These are the reasons why a job does not end with `ok`. Each reason gives the job one of three
+//! outcomes: the clusters differ, the work is behind, or the job has failed.
+//!
+//! The message about a log usually does not name its partition, because the report around the message does.
 
 use tidelog_broker::BrokerError;
 use tidelog_messages::protocol::{ErrorReply, JobOutcome, MIRROR_PROBLEMS_MAX, Retry};
@@ -33,9 +37,9 @@ pub(crate) enum JobError {
     #[error("E2577 topic `{topic}` of `{to}` cannot take the tail: {why}")]
     Destination { to: String, topic: String, why: String },
     #[error(
-        "E2578 the offset of group `{group}` is not set to {offset}: {why}; stop its members there, and repeat the command"
+        "E2578 the offset of {kind} `{group}` is not set to {offset}: {why}; stop its members there, and repeat the command"
     )]
-    GroupNotMoved { group: String, offset: i64, why: String },
+    GroupNotMoved { kind: &'static str, group: String, offset: i64, why: String },
     #[error(
         "E2579 the source has the offsets {end} to {last} behind the promotion point, and this cluster does not have all \
          their records: stop the source's producers, and save these records"
@@ -52,9 +56,9 @@ pub(crate) enum JobError {
     )]
     TopicReplaced { below: u64 },
     #[error(
-        "E2584 group `{group}` {what} here, so its offsets may still change: stop its clients, and repeat the command"
+        "E2584 {kind} `{group}` {what} here, so its offsets may still change: stop its clients, and repeat the command"
     )]
-    GroupActive { group: String, what: &'static str },
+    GroupActive { kind: &'static str, group: String, what: &'static str },
     #[error(
         "E2585 the source allows {principal} to {operation} `{name}`, and this cluster {here}: withdraw that at the source or allow \
          it here, and repeat the command"

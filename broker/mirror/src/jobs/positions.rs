@@ -1,4 +1,8 @@
-//! Reads the offsets of a group on either side. That of a share group is the offset of its first unfinished record.
+//! Reads the offsets of a consumer group or share group, in this cluster or in another cluster.
+//!
+//! The commands `verify`, `copy-tail` and `failback` compare or move these offsets, and treat consumer groups
+//! and share groups alike. A share group commits no offsets, so the offset of its first unfinished record
+//! counts as its offset.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +14,19 @@ use super::sides::not_ready;
 use super::{Job, Result};
 use crate::Mirrors;
 use crate::source::{Client, SourceError, TopicPartition};
+use crate::sync::groups::kind_name;
 
 /// An offset with its metadata.
 pub(crate) type Position = (i64, String);
 
-/// The positions of a group in another cluster.
+/// The positions of a consumer group or share group in another cluster.
 pub(crate) async fn positions(
     client: &Client,
     coordinator: &str,
     group: &str,
     is_share: bool,
 ) -> Result<Vec<(TopicPartition, Position)>, SourceError> {
-    let subject = format!("group `{group}`");
+    let subject = format!("{} `{group}`", kind_name(is_share));
     let mut all = Vec::new();
     if !is_share {
         for (key, commit) in client.committed(coordinator, group, false).await? {
@@ -67,7 +72,7 @@ pub(crate) async fn own_consumer_groups(job: Job<'_>) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// The positions of a group in this cluster, and whether each is the mirror's.
+/// The positions of a consumer group or share group in this cluster, and whether each is the mirror's.
 pub(crate) async fn own_positions(
     job: Job<'_>,
     group: &str,

@@ -1,9 +1,14 @@
-//! Reads a range of one log, with one fetch in memory.
+//! Reads a range of one log or remote partition for `mirror verify` or `mirror copy-tail`, with only one fetch
+//! in memory.
 //!
-//! It learns the outcomes of transactions as a consumer does: from Kafka's list of aborted transactions, or from the
-//! abort that tidelog sends in the place of a batch. The copier uses neither, so they cannot share a mistake.
+//! The *copier* is the task that has made the copy. A check that used the copier's method could repeat the
+//! copier's mistake. So this reader learns the outcomes of transactions as a consumer does: from Kafka's list
+//! of aborted transactions, or from the abort marker that tidelog sends instead of an aborted batch. The copier
+//! uses neither.
 //!
-//! It skips offsets only if a later batch or the log start proves that they have no record. An empty answer proves nothing.
+//! The reader skips offsets only with a proof that they have no record: a later batch, the log start, or the
+//! next offset that a local read returns. An empty answer of another cluster proves nothing, so the reader asks
+//! again, and finally fails.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -21,7 +26,7 @@ const EMPTY_FETCHES_MAX: u32 = 60;
 
 /// A batch with a correct checksum.
 #[derive(Clone, Debug)]
-pub(crate) struct Read {
+pub(crate) struct CheckedBatch {
     pub(crate) batch: AnyBatch,
     pub(crate) base: u64,
     pub(crate) last: u64,
@@ -29,7 +34,7 @@ pub(crate) struct Read {
     pub(crate) is_aborted: bool,
 }
 
-impl Read {
+impl CheckedBatch {
     /// Whether a consumer gets records from it.
     pub(crate) const fn has_records(&self) -> bool {
         !self.is_aborted && !self.batch.is_control() && self.batch.count() > 0
@@ -49,7 +54,7 @@ pub(crate) struct Reader<'a> {
     left: Range<u64>,
     /// The highest log start that it has seen.
     pub(crate) log_start: u64,
-    fetched: VecDeque<Read>,
+    fetched: VecDeque<CheckedBatch>,
 }
 
 impl<'a> Reader<'a> {
@@ -59,23 +64,23 @@ impl<'a> Reader<'a> {
     }
 
     /// The next batch of any kind. The first one may begin before the range.
-    pub(crate) async fn next_batch(&mut self) -> Result<Option<Read>> {
+    pub(crate) async fn next_batch(&mut self) -> Result<Option<CheckedBatch>> {
         self.fill().await?;
         Ok(self.fetched.pop_front())
     }
 
     /// The next batch with records for a consumer.
-    pub(crate) async fn next_data(&mut self) -> Result<Option<Read>> {
+    pub(crate) async fn next_data(&mut self) -> Result<Option<CheckedBatch>> {
         loop {
             let read = self.next_batch().await?;
-            if read.as_ref().is_none_or(Read::has_records) {
+            if read.as_ref().is_none_or(CheckedBatch::has_records) {
                 return Ok(read);
             }
         }
     }
 
     /// Skips everything before `last`, and returns the batch that ends with this offset.
-    pub(crate) async fn ending_at(&mut self, last: u64) -> Result<Option<Read>> {
+    pub(crate) async fn ending_at(&mut self, last: u64) -> Result<Option<CheckedBatch>> {
         while self.fetched.front().is_some_and(|read| read.last < last) {
             self.fetched.pop_front();
         }
@@ -85,7 +90,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The records of a batch of this log.
-    pub(crate) async fn records(&self, read: &Read) -> Result<Vec<Record>> {
+    pub(crate) async fn records(&self, read: &CheckedBatch) -> Result<Vec<Record>> {
         /// Decoding more than this would delay the other tasks of the thread.
         const INLINE_BYTES_MAX: usize = 4 << 10;
         let batch = read.batch.clone();
@@ -151,7 +156,7 @@ impl<'a> Reader<'a> {
                 let is_aborted = self.isolation == Isolation::Committed
                     && (is_abort || batch.is_transactional() && aborting.contains(&producer));
                 if last >= self.left.start && base < self.left.end {
-                    self.fetched.push_back(Read { batch, base, last, is_aborted });
+                    self.fetched.push_back(CheckedBatch { batch, base, last, is_aborted });
                 }
                 self.left.start = self.left.start.max(last.saturating_add(1));
             }

@@ -1,11 +1,14 @@
-//! The two sides of a job: a log of this node, and a partition of another cluster. A job reads both as a consumer would.
+//! The commands `mirror verify` and `mirror copy-tail` run as *jobs* that read two *sides*: a log of this node,
+//! and a partition of another cluster. This module gives both sides one interface.
 //!
-//! Questions to the other cluster are repeated for a while, so that an election there fails no job.
+//! A job reads both sides as a consumer would. An election in the other cluster must not fail a long job, so
+//! failed requests to that cluster are retried for up to 20 s, if the error may pass.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidelog_broker::{BrokerError, Effects, Isolation, ResponseBudget};
 use tidelog_messages::kafka::{self, AbortedTransaction, ApiKey, ErrorCode, FetchPartition, FetchTopic};
 use tidelog_messages::protocol::{FetchRequest, OffsetSpec};
@@ -23,7 +26,7 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 const FETCH_BYTES: u32 = 1 << 20;
 const THROTTLE_MS_MAX: i32 = 60_000;
 
-/// Repeats a question to a [`Remote`] after errors that may pass.
+/// Repeats a question to a [`RemoteCluster`] after errors that may pass.
 macro_rules! retried {
     ($remote:expr, $attempt:expr) => {{
         let mut failing_since = None;
@@ -42,7 +45,7 @@ pub(crate) use retried;
 
 /// Another cluster.
 #[derive(Debug)]
-pub(crate) struct Remote {
+pub(crate) struct RemoteCluster {
     pub(crate) client: Client,
     effects: Effects,
     /// The leaders of all topics, until an error casts doubt on them.
@@ -51,7 +54,7 @@ pub(crate) struct Remote {
     lasting: Mutex<Option<(Option<Code>, Option<ErrorCode>)>>,
 }
 
-impl Remote {
+impl RemoteCluster {
     pub(super) fn new(mirrors: &Mirrors, name: &str, cluster_id: Option<&str>) -> Self {
         let effects = mirrors.effects().clone();
         Self {
@@ -67,7 +70,7 @@ impl Remote {
         self.remember(None);
         let now = self.effects.now();
         let kind = Some((error.code(), error.refusal()));
-        let lasting = || self.lasting.lock().unwrap_or_else(PoisonError::into_inner);
+        let lasting = || self.lasting.lock();
         let patience = if *lasting() == kind { PAUSE } else { PATIENCE };
         let is_hopeful = error.is_transient() && now.saturating_sub(*since.get_or_insert(now)) < patience;
 
@@ -87,7 +90,7 @@ impl Remote {
 
     /// All topics, perhaps from an earlier answer.
     pub(crate) async fn metadata(&self) -> Result<Arc<Metadata>, SourceError> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.known.lock().clone();
         if let Some(known) = known {
             return Ok(known);
         }
@@ -98,7 +101,7 @@ impl Remote {
     }
 
     fn remember(&self, metadata: Option<Arc<Metadata>>) {
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = metadata;
+        *self.known.lock() = metadata;
     }
 
     /// Waits as long as a response demands.
@@ -124,7 +127,7 @@ impl Remote {
 
 /// A partition of another cluster.
 pub(crate) struct RemotePartition<'a> {
-    pub(crate) remote: &'a Remote,
+    pub(crate) remote: &'a RemoteCluster,
     pub(crate) key: TopicPartition,
     /// The id of its topic, or 0.
     pub(crate) id: ChannelUuid,
@@ -225,9 +228,9 @@ pub(crate) enum Side<'a> {
 }
 
 /// The number of jobs bounds the memory of their reads.
-struct NoBudget;
+struct UnlimitedBudget;
 
-impl ResponseBudget for NoBudget {
+impl ResponseBudget for UnlimitedBudget {
     async fn grow(&mut self, _: usize) {}
 
     fn shrink(&mut self, _: usize) {}
@@ -289,7 +292,7 @@ impl<'a> Side<'a> {
             any_replica: true,
             isolation,
         };
-        match Box::pin(mirrors.broker.records().fetch(&request, &mut NoBudget)).await {
+        match Box::pin(mirrors.broker.records().fetch(&request, &mut UnlimitedBudget)).await {
             Ok(read) => Ok(Page {
                 batches: read.batches,
                 aborted: Vec::new(),

@@ -1,7 +1,10 @@
-//! Whether the users of the source can do the same here, and whether anybody can do more.
+//! The *plan* is the report that an operator gets before creating a mirror of a source cluster. This part
+//! checks that a move to this cluster neither locks a user of the source out, nor allows anybody more than the
+//! source does. It also warns if this cluster lacks the source's encryption or revocations.
 //!
-//! Kafka's ACLs do not tell everything that it allows. It also has super users, and may open each resource without an ACL to
-//! all users. It hides the values of both settings, and shows only that they are set.
+//! Kafka's ACLs do not show everything that Kafka allows. Kafka also has super users, and may open each
+//! resource without an ACL to all users. It hides the values of both settings, and shows only that they are
+//! set. So the plan can only warn of such access.
 
 use std::collections::BTreeSet;
 
@@ -18,10 +21,10 @@ use super::Planner;
 use crate::protection::{self, LocalGroups};
 use crate::source::{SourceError, printable};
 use crate::sync::problem::Problem;
-use crate::sync::rules::{Scope, Translated, common, covered, fences, is_tidelog};
+use crate::sync::rules::{AclTranslation, Scope, common, covered, fences, is_tidelog};
 use crate::verify::acls::{Copies, has_acl};
 
-/// So many names are in one warning.
+/// Most names in one warning.
 const NAMES_PER_WARNING: usize = 20;
 const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 const SUPER_USERS: &str = "super.users";
@@ -162,8 +165,13 @@ impl Planner<'_> {
         scope
     }
 
-    fn check_copied_rules(&mut self, scope: &Scope, acls: &[DescribeAclsResource], translated: Translated) {
-        let Translated { rules, inexact, .. } = translated;
+    fn check_copied_rules(
+        &mut self,
+        scope: &Scope,
+        acls: &[DescribeAclsResource],
+        translated: AclTranslation,
+    ) {
+        let AclTranslation { rules, inexact, .. } = translated;
         let new = rules.keys().filter(|key| !self.catalogue.acls().contains_key(*key)).count();
         self.check_limit("rules", wide(new), wide(self.catalogue.acls().len()), ACLS_MAX.into());
         let left_out = inexact.iter().filter_map(Problem::left_out_acl).map(str::to_owned).collect();
@@ -198,7 +206,7 @@ impl Planner<'_> {
         self.problems.warn(problem);
     }
 
-    /// Finds the users that a denial stops here: one of this cluster, or a fence of the source.
+    /// Finds the users that a denial stops here: one of this cluster, or a copied denial that stops producers.
     fn check_denials(&mut self, scope: &Scope, wanted: &Acls, users: &BTreeSet<String>) {
         let is_own = |key: &RuleKey| !wanted.contains_key(key) && !scope.copied.contains_key(key);
         for (denial, denied) in denials(&scope.in_effect).filter(|(key, _)| is_own(key)) {
@@ -239,7 +247,9 @@ impl Planner<'_> {
         for part in self.closed_here(acls).chunks(NAMES_PER_WARNING) {
             let text = |(subject, name): &(PlanSubject, String)| match subject {
                 PlanSubject::Topic => format!("topic {}", quoted(name)),
-                PlanSubject::Group | PlanSubject::User => format!("group {}", quoted(name)),
+                PlanSubject::Group | PlanSubject::User => {
+                    format!("consumer group or share group {}", quoted(name))
+                }
             };
             let problem = Problem::NoAcl { resources: part.iter().map(text).collect::<Vec<_>>().join(", ") };
             for (subject, name) in part {

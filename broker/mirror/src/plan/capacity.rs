@@ -1,4 +1,9 @@
-//! Whether this cluster can take the topics: its limits, its disks, and the way from each node to each broker.
+//! The *plan* is the report that an operator gets before creating a mirror of a source cluster. This part
+//! checks that this cluster can take the source's topics.
+//!
+//! The topics must fit within the cluster's limits and on its disks. With an archive, too little disk space is
+//! only a warning, because the nodes need not keep all records. Any node may come to lead a copy, so each node
+//! must also reach each broker of the source.
 
 use std::time::Duration;
 

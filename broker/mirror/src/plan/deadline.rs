@@ -1,8 +1,13 @@
-//! Whether the first copy of a compacted topic ends in time.
+//! The *plan* is the report that an operator gets before creating a mirror of a source cluster. This part
+//! estimates whether the first copy of a compacted topic ends in time, and warns if not.
 //!
-//! A source removes tombstones and the markers of transactions after `delete.retention.ms`. So the copier trusts a first copy
-//! only for half of that time. The plan estimates the time of the copy: all new partitions begin together, and take equal
-//! parts of the rate until they are complete.
+//! A source removes tombstones and transaction markers after `delete.retention.ms`. A slow copy could get a
+//! record, and then miss the tombstone that deletes it. So a first copy has only half of that time. If it meets
+//! compacted offsets after that, it is marked as possibly wrong, or stops if a transaction's marker may be
+//! missing.
+//!
+//! The estimate assumes that all new partitions begin together, and take equal parts of the rate until they
+//! are complete.
 
 use tidelog_messages::protocol::PlanOutcome;
 use tidelog_state::channels::settings::{COMPACT, Setting, Settings};

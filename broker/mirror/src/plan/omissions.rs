@@ -1,6 +1,9 @@
-//! What the source has, and the mirror does not copy.
+//! The *plan* is the report that an operator gets before creating a mirror of a source cluster. This part lists
+//! what the source has and the mirror does not copy, such as quotas, so that an operator is not surprised
+//! later.
 //!
-//! The list leaves out a kind only if the source says that it has none. If the source does not tell, the count is unknown.
+//! The list leaves out a kind of object only if the source says that it has none. If the source does not
+//! tell, the list has the kind with an unknown count.
 
 use std::collections::BTreeSet;
 

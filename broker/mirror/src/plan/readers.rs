@@ -1,4 +1,8 @@
-//! Whether the groups of the source can continue here.
+//! The *plan* is the report that an operator gets before creating a mirror of a source cluster. This part
+//! checks whether the source's consumer groups and share groups can continue in this cluster.
+//!
+//! That depends on the protocol, the name and the settings of each consumer group or share group, and on the
+//! topics that it reads.
 
 use std::collections::BTreeSet;
 use std::slice;
@@ -18,7 +22,7 @@ use crate::sync::queues;
 use crate::sync::rules::Scope;
 
 impl Planner<'_> {
-    /// Lists the groups with offsets in the planned topics.
+    /// Lists the consumer groups and share groups with offsets in the planned topics.
     pub(super) async fn check_groups(&mut self) {
         let Some(listing) = self.problems.check(Listing::read(&self.client, &self.metadata, self.spec).await)
         else {

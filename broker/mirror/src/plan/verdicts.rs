@@ -1,7 +1,11 @@
-//! The verdict on each topic, group and user.
+//! The *plan* is the report that an operator gets before creating a mirror of a source cluster. This part
+//! collects the plan's *verdict* on each topic, consumer group, share group and user: whether it will work once
+//! the clients have moved to this cluster.
 //!
-//! "Works" is a promise. So each check that a subject does not pass lowers its verdict, and so does each check that could not
-//! run. A verdict has only a few words for each reason. The warning or the blocker with the same code has the next step.
+//! Operators rely on the verdict "works". So a check that fails, or that could not run, lowers the verdict to
+//! "unknown" or "will not work". A verdict has only a few words for each reason. The plan also lists a warning
+//! or a *blocker* (a problem that prevents the mirror) with the same error code, and that entry says what to
+//! do.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -23,26 +27,26 @@ pub(super) struct Verdicts {
 }
 
 /// The verdict on one subject, while the plan checks it.
-pub(super) struct Judged<'a> {
+pub(super) struct OpenVerdict<'a> {
     verdict: &'a mut PlanVerdict,
     problems: &'a mut Problems,
 }
 
 impl Verdicts {
-    pub(super) fn topic(&mut self, name: &str) -> Judged<'_> {
+    pub(super) fn topic(&mut self, name: &str) -> OpenVerdict<'_> {
         self.of(PlanSubject::Topic, name)
     }
 
-    pub(super) fn group(&mut self, name: &str) -> Judged<'_> {
+    pub(super) fn group(&mut self, name: &str) -> OpenVerdict<'_> {
         self.of(PlanSubject::Group, name)
     }
 
-    pub(super) fn user(&mut self, name: &str) -> Judged<'_> {
+    pub(super) fn user(&mut self, name: &str) -> OpenVerdict<'_> {
         self.of(PlanSubject::User, name)
     }
 
     /// Adds the subject to the plan, if it is new.
-    pub(super) fn of(&mut self, subject: PlanSubject, name: &str) -> Judged<'_> {
+    pub(super) fn of(&mut self, subject: PlanSubject, name: &str) -> OpenVerdict<'_> {
         let new = || PlanVerdict {
             subject,
             name: printable(name),
@@ -50,7 +54,7 @@ impl Verdicts {
             reasons: Vec::new(),
         };
         let verdict = self.all.entry((subject, name.to_owned())).or_insert_with(new);
-        Judged { verdict, problems: &mut self.problems }
+        OpenVerdict { verdict, problems: &mut self.problems }
     }
 
     /// The verdicts, and all problems. A blocker among the `general` ones may have hidden anything.
@@ -65,7 +69,7 @@ impl Verdicts {
     }
 }
 
-impl Judged<'_> {
+impl OpenVerdict<'_> {
     /// It will not work, and that forbids the mirror.
     pub(super) fn block(&mut self, why: &str, problem: impl Coded + Display) {
         self.note(PlanOutcome::WillNotWork, problem.code(), why);

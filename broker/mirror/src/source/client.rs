@@ -1,15 +1,19 @@
-//! The connections to one source.
+//! A pool of connections to the brokers of one *source*, the cluster that a mirror copies.
 //!
-//! Each new connection first asks for the id of its cluster, because an address can move to another cluster at any
-//! time. A request takes an idle connection and returns it with the response, so a caller may drop any future.
+//! An address can move to another cluster at any time. So each new connection first asks for the id of its
+//! cluster, and the client refuses another id.
 //!
-//! If no bootstrap server answers, a broker from an earlier answer takes its place.
+//! A request takes an idle connection out of the pool, and returns it only after the response. So a caller
+//! may drop any future, and no later request gets a stale response.
+//!
+//! If no bootstrap server answers, the client tries brokers from an earlier metadata response instead.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select, select_ok};
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_broker::Effects;
 use tidelog_messages::kafka::{
     ApiKey, ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponsePartition,
@@ -25,7 +29,7 @@ const REUSE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// For so long, the client waits only for the bootstrap servers.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// Then it also tries so many other brokers.
+/// Most other brokers that the client tries after that time.
 const SUBSTITUTES_MAX: usize = 3;
 
 /// The cluster id and the addresses that each source has last told this node.
@@ -74,17 +78,17 @@ pub struct Client {
     effects: Effects,
     name: Arc<str>,
     known: KnownBrokers,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<ConnectionPool>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ConnectionPool {
     cluster_id: Option<String>,
-    idle: Vec<Kept>,
+    idle: Vec<IdleConnection>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct IdleConnection {
     /// `None` for a bootstrap server.
     address: Option<String>,
     opened: Duration,
@@ -101,7 +105,7 @@ impl Client {
         name: &str,
         cluster_id: Option<&str>,
     ) -> Self {
-        let shared = Shared { cluster_id: cluster_id.map(str::to_owned), idle: Vec::new() };
+        let shared = ConnectionPool { cluster_id: cluster_id.map(str::to_owned), idle: Vec::new() };
         Self { sources, effects, name: name.into(), known, shared: Arc::new(Mutex::new(shared)) }
     }
 
@@ -138,11 +142,12 @@ impl Client {
         }
     }
 
-    /// Their errors mean nothing, because the addresses may be out of date.
+    /// Tries the brokers of an earlier answer. Their errors mean nothing, because the addresses may be out of
+    /// date.
     async fn open_substitute(&self) -> Option<Connection> {
         let addresses = {
             let pinned = self.shared().cluster_id.clone()?;
-            let mut known = self.known.lock().ok()?;
+            let mut known = self.known.lock();
             let (_, all) = known.get_mut(self.name()).filter(|(id, _)| *id == pinned)?;
             let count = all.len().min(SUBSTITUTES_MAX);
             all.rotate_left(count);
@@ -222,7 +227,7 @@ impl Client {
         }
 
         let brokers = (metadata.cluster_id.clone(), metadata.brokers.values().cloned().collect());
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).insert(self.name().to_owned(), brokers);
+        self.known.lock().insert(self.name().to_owned(), brokers);
         for mut topic in found.topics {
             topic.partitions.sort_by_key(|partition| partition.partition_index);
             if let Some(name) = topic.name.clone() {
@@ -280,7 +285,7 @@ impl Client {
         })
     }
 
-    async fn take(&self, address: Option<&str>) -> Result<Kept, SourceError> {
+    async fn take(&self, address: Option<&str>) -> Result<IdleConnection, SourceError> {
         let now = self.effects.clock.now();
         let idle = {
             let idle = &mut self.shared().idle;
@@ -292,10 +297,10 @@ impl Client {
         }
 
         let connection = self.connect(address).await.inspect_err(|_| self.distrust(address))?;
-        Ok(Kept { address: address.map(str::to_owned), opened: now, connection })
+        Ok(IdleConnection { address: address.map(str::to_owned), opened: now, connection })
     }
 
-    fn keep(&self, kept: Kept) {
+    fn keep(&self, kept: IdleConnection) {
         if kept.connection.is_open() {
             self.shared().idle.push(kept);
         } else {
@@ -309,8 +314,8 @@ impl Client {
         self.shared().idle.retain(|kept| kept.address.is_some() && kept.address.as_deref() != address);
     }
 
-    fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    fn shared(&self) -> MutexGuard<'_, ConnectionPool> {
+        self.shared.lock()
     }
 }
 

@@ -1,4 +1,7 @@
-//! One connection to a broker of a source, with typed requests and a limit for each wait.
+//! One connection to a broker of a *source*, the cluster that a mirror copies.
+//!
+//! The connection pairs each type of request with the type of its response, and chooses the API version. Each
+//! wait has a time limit, so that a silent broker cannot block the mirror.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,10 @@
-//! Questions about the ends of partitions, for a promotion and the way back. Each has one request for each leader.
+//! Asks a *source*, the cluster that a mirror copies, about many partitions at once. There are two questions:
+//!
+//! - Which batch does a partition have at an offset? That shows whether a copy is complete before it becomes
+//!   writable, and whether a new mirror can continue an existing channel.
+//! - Is a partition itself a mirrored copy? Then its new records do not come from a forgotten producer.
+//!
+//! A request for each partition would take too long. So each function sends one request to each leader.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +15,11 @@ use tidelog_messages::kafka::{
 };
 use tidelog_wire::ids::ChannelUuid;
 
-use super::questions::{Each, subject};
+use super::questions::{ResultsByKey, subject};
 use super::{Client, Metadata, SourceError, TopicPartition};
 
 /// The parts of the requests, by leader and topic.
-type ByLeader<'a, T> = BTreeMap<&'a str, BTreeMap<&'a str, Vec<T>>>;
+type RequestsByLeader<'a, T> = BTreeMap<&'a str, BTreeMap<&'a str, Vec<T>>>;
 
 impl Client {
     /// Fetches at an offset of each partition, without waiting. Each leader returns only the first batch that it finds.
@@ -21,7 +27,7 @@ impl Client {
         &self,
         metadata: &Metadata,
         offsets: &[(TopicPartition, u64)],
-    ) -> Each<TopicPartition, PartitionData> {
+    ) -> ResultsByKey<TopicPartition, PartitionData> {
         let wanted: Vec<_> = offsets.iter().map(|(key, offset)| (key.clone(), *offset, 1)).collect();
         self.peek_bytes(metadata, &wanted, 1).await
     }
@@ -32,8 +38,8 @@ impl Client {
         metadata: &Metadata,
         offsets: &[(TopicPartition, u64, i32)],
         max_bytes: i32,
-    ) -> Each<TopicPartition, PartitionData> {
-        let mut by_leader = ByLeader::new();
+    ) -> ResultsByKey<TopicPartition, PartitionData> {
+        let mut by_leader = RequestsByLeader::new();
         for ((topic, partition), offset, bytes) in offsets {
             let Ok(leader) = metadata.leader(topic, *partition) else { continue };
             by_leader.entry(leader).or_default().entry(topic).or_default().push(FetchPartition {
@@ -105,7 +111,7 @@ impl Client {
         metadata: &Metadata,
         partitions: &[TopicPartition],
     ) -> BTreeMap<TopicPartition, bool> {
-        let mut by_leader = ByLeader::new();
+        let mut by_leader = RequestsByLeader::new();
         let mut found = BTreeMap::new();
         for (topic, partition) in partitions {
             let Ok(leader) = metadata.leader(topic, *partition) else { continue };

@@ -1,4 +1,6 @@
-//! Why a source gives no answer. No message has a password or a private key.
+//! The reasons why a request to a *source*, the cluster that a mirror copies, gets no answer or is refused.
+//!
+//! Clients and logs get these messages, so no message contains a password or a private key.
 
 use tidelog_messages::kafka::{ApiKey, ErrorCode};
 use tidelog_wire::codes::Coded;

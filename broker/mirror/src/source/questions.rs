@@ -1,6 +1,9 @@
-//! Questions that several parts of the mirror ask. The answers are Kafka's own, without any conversion.
+//! Requests to a *source*, the cluster that a mirror copies, that several parts of the mirror need: offsets,
+//! coordinators, consumer groups and share groups, commits, settings and ACLs.
 //!
-//! A result has an entry for each thing that was asked for. So a missing answer is an error, and never "there is none".
+//! The results stay in Kafka's terms, and this module does not translate them to channels or rules. A caller
+//! must not take a missing answer for "there is none". So a request that names partitions or topics returns an
+//! entry for each of them, and the entry for a missing answer is an error.
 
 use std::collections::BTreeMap;
 
@@ -26,10 +29,10 @@ const DEBUGGING_TOOL: i32 = -2;
 /// The name of a topic and the number of a partition.
 pub type TopicPartition = (String, i32);
 
-/// The commits of a group. A partition may have an error code instead of an offset.
-pub type Committed = BTreeMap<TopicPartition, OffsetFetchResponsePartition>;
+/// The commits of a consumer group. A partition may have an error code instead of an offset.
+pub type GroupOffsets = BTreeMap<TopicPartition, OffsetFetchResponsePartition>;
 
-pub(super) type Each<K, V> = BTreeMap<K, Result<V, SourceError>>;
+pub(super) type ResultsByKey<K, V> = BTreeMap<K, Result<V, SourceError>>;
 
 /// A bound of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +50,7 @@ pub enum Bound {
 impl Client {
     /// Kafka's number for a topic in [`Self::settings`].
     pub const TOPIC: i8 = 2;
-    /// Kafka's number for a group in [`Self::settings`].
+    /// Kafka's number for a consumer group or share group in [`Self::settings`].
     pub const GROUP: i8 = 32;
 
     /// A bound of each partition, from its leader. Kafka finds the topics by name, whatever their ids are.
@@ -56,7 +59,7 @@ impl Client {
         metadata: &Metadata,
         partitions: &[TopicPartition],
         bound: Bound,
-    ) -> Each<TopicPartition, u64> {
+    ) -> ResultsByKey<TopicPartition, u64> {
         let mut found = BTreeMap::new();
         let mut by_leader: BTreeMap<&str, Vec<&TopicPartition>> = BTreeMap::new();
         for key in partitions {
@@ -111,7 +114,7 @@ impl Client {
         found.unwrap_or_else(|| Err(self.unanswered(ApiKey::ListOffsets, &subject(partition))))
     }
 
-    /// The address of the coordinator of a group.
+    /// The address of the coordinator of a consumer group or share group.
     ///
     /// # Errors
     /// The source does not tell.
@@ -126,11 +129,12 @@ impl Client {
             Some(one) => (one.error_code, &one.host, one.port),
             None => (found.error_code, &found.host, found.port),
         };
-        self.check(ApiKey::FindCoordinator, &format!("group `{group}`"), code)?;
+        self.check(ApiKey::FindCoordinator, &format!("consumer group or share group `{group}`"), code)?;
         Ok(address_of(host, port))
     }
 
-    /// All groups that the user may see, by name, each with the address of the broker that lists it.
+    /// All consumer groups and share groups that the user may see, by name, each with the address of the
+    /// broker that lists it.
     ///
     /// # Errors
     /// One broker does not tell, so the list would not be complete.
@@ -149,8 +153,8 @@ impl Client {
         Ok(groups)
     }
 
-    /// All commits of a group, from its coordinator. With `require_stable`, a partition whose offset is part of an open
-    /// transaction has an error code.
+    /// All commits of a consumer group, from its coordinator. With `require_stable`, a partition whose offset
+    /// is part of an open transaction has an error code.
     ///
     /// # Errors
     /// The coordinator does not tell.
@@ -159,7 +163,7 @@ impl Client {
         coordinator: &str,
         group: &str,
         require_stable: bool,
-    ) -> Result<Committed, SourceError> {
+    ) -> Result<GroupOffsets, SourceError> {
         let groups = vec![OffsetFetchRequestGroup { group_id: group.to_owned(), ..Default::default() }];
         let request = OffsetFetchRequest { group_id: group.to_owned(), topics: None, groups, require_stable };
         let found = self.ask(Some(coordinator), request).await?;
@@ -168,7 +172,7 @@ impl Client {
             None => (found.error_code, found.topics),
         };
         if code != ErrorCode::GROUP_ID_NOT_FOUND {
-            self.check(ApiKey::OffsetFetch, &format!("group `{group}`"), code)?;
+            self.check(ApiKey::OffsetFetch, &format!("consumer group `{group}`"), code)?;
         }
 
         let mut commits = BTreeMap::new();
@@ -190,7 +194,7 @@ impl Client {
         &self,
         kind: i8,
         names: &[String],
-    ) -> Result<Each<String, Vec<DescribeConfigsResourceResult>>, SourceError> {
+    ) -> Result<ResultsByKey<String, Vec<DescribeConfigsResourceResult>>, SourceError> {
         let mut found = BTreeMap::new();
         for names in names.chunks(RESOURCES_PER_REQUEST) {
             let resource = |name: &String| DescribeConfigsResource {

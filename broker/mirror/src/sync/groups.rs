@@ -1,6 +1,8 @@
-//! Reads the groups of a source: their names, whether they have members, and their offsets.
+//! Reads the consumer groups and share groups of a source: their names, whether they have members, and their
+//! offsets.
 //!
-//! A group whose offsets cannot be read is an error, and never a group without offsets.
+//! The mirror removes a copied offset that the source no longer has. So if the offsets of a consumer group or
+//! share group cannot be read, the result must be an error, and never an empty list.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +26,12 @@ pub(crate) enum Kind {
     Share,
 }
 
-/// A group of the source.
+/// What messages call a group of this kind.
+pub(crate) const fn kind_name(is_share: bool) -> &'static str {
+    if is_share { "share group" } else { "consumer group" }
+}
+
+/// A consumer group or share group of the source.
 #[derive(Clone, Debug)]
 pub(crate) struct Group {
     pub(crate) name: String,
@@ -44,10 +51,10 @@ pub(crate) struct Position {
     pub(crate) metadata: String,
 }
 
-/// The offsets of one group, each with its own error.
+/// The offsets of one consumer group or share group, each with its own error.
 pub(crate) type Offsets = Vec<(TopicPartition, Result<Position, ErrorCode>)>;
 
-/// The matching groups, and how to ask for their offsets.
+/// The matching consumer groups and share groups, and how to ask for their offsets.
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
     pub(crate) groups: Vec<Group>,
@@ -89,7 +96,7 @@ impl Group {
     }
 
     pub(super) fn subject(&self) -> String {
-        format!("group {}", quoted(&self.name))
+        format!("{} {}", kind_name(self.kind == Kind::Share), quoted(&self.name))
     }
 
     fn check(&self, client: &Client, api: ApiKey, code: ErrorCode) -> Result<(), SourceError> {

@@ -1,17 +1,27 @@
-//! Copies the offsets of groups, but only behind the records.
+//! Copies the offsets of consumer groups and share groups, but only after the records that were written
+//! before them.
 //!
-//! 1. Read the offsets of the source. If this cluster has them all, the round has cost nothing for each partition.
-//! 2. Read the ends of all mirrored partitions. They include what a consumer has written before its commit, also
-//!    with `acks=1` above the high watermark.
-//! 3. Wait until each copy has reached its end, unless it is halted or has never been complete. That may take many rounds,
-//!    and no newer offsets replace the waiting ones. So a copy that is always behind only delays them.
-//! 4. Wait for the transactions below these ends. A source may show the offsets of a transaction before its markers, and a
-//!    failover would abort its output.
-//! 5. Store the offsets, each at most at the end of its copy.
+//! A pipeline reads topic A, writes its results to topic B, and then commits its offset in A. If that offset
+//! reached this cluster before the results, the pipeline would skip work after a failover. The mirror cannot
+//! know which topic is the output of which group, so the offsets wait for all topics:
 //!
-//! So a pipeline repeats work after a failover, and skips none.
+//! 1. Read the offsets of the source. If this cluster has them all, stop. Such a *round*, one comparison of
+//!    both clusters, needs no requests about the partitions.
+//! 2. Read the ends of all mirrored partitions at the source. The ends include what a consumer has written
+//!    before its commit, even with `acks=1` above the high watermark.
+//! 3. Wait until each copy has reached its end, unless the copy is *halted* (stopped by a fault) or is still
+//!    making its first copy. That may take many rounds, and no newer offsets replace the waiting offsets. So a
+//!    copy that is always behind only delays them.
+//! 4. Wait for the open transactions below these ends. A source may show the offsets of a transaction before
+//!    its markers, and a failover would then abort the transaction's output. A transaction that the source
+//!    keeps open for 30 s is not awaited any longer.
+//! 5. Store the offsets. An offset beyond the end of its copy is lowered to that end.
 //!
-//! A copied commit is removed only if the group's coordinator answers without it, and the source still has the topic.
+//! So a pipeline may repeat work after a failover, but skips none, unless its output is among the exceptions of
+//! steps 3 and 4. Before a planned promotion, step 3 has no exceptions.
+//!
+//! A copied commit is removed only if the group's coordinator answers without that commit, and the source
+//! still has the topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +39,7 @@ use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{LogId, Partition, TimestampMs};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::groups::{Group, Kind, Listing, Offsets, Position};
+use super::groups::{Group, Kind, Listing, Offsets, Position, kind_name};
 use super::problem::{Problem, Problems};
 use super::topics::source_of;
 use super::{Round, queues};
@@ -40,18 +50,18 @@ use crate::{Mirrors, copies};
 const CATCH_UP: Duration = Duration::from_millis(500);
 /// A transaction that the source keeps open for so long was not about to commit. It may hang, and must not hold all offsets back.
 const MARKERS_MS_MAX: i64 = 30_000;
-/// So many groups are stored at the same time. They leave one of the node's turns for forwarded requests free.
+/// Most groups that are stored at the same time. They leave one of the node's turns for forwarded requests free.
 const GROUPS_AT_ONCE: usize = 3;
 
-/// The logs in which a group has an offset here. `None` if that must be sent again.
-pub(super) type Stored = BTreeMap<LogId, Option<Position>>;
-/// The new offsets of a group. `None` removes one.
+/// The logs in which a consumer group or share group has an offset here. `None` if that must be sent again.
+pub(super) type StoredPositions = BTreeMap<LogId, Option<Position>>;
+/// The new offsets of a consumer group or share group. `None` removes one.
 pub(super) type Changes = Vec<(LogId, Option<Position>)>;
 type GroupKey = (String, Kind);
 
 #[derive(Debug, Default)]
 pub(super) struct Memory {
-    stored: BTreeMap<GroupKey, Stored>,
+    stored: BTreeMap<GroupKey, StoredPositions>,
     waiting: Option<Snapshot>,
 }
 
@@ -245,7 +255,7 @@ async fn stored<'a>(
     round: &Round<'_>,
     memory: &'a mut Memory,
     key: &GroupKey,
-) -> Result<&'a Stored, Problem> {
+) -> Result<&'a StoredPositions, Problem> {
     let catalogue = round.mirrors.catalogue();
     let (name, kind) = key;
     if !memory.stored.contains_key(key) {
@@ -253,7 +263,7 @@ async fn stored<'a>(
             Kind::Consumer => committed(round.mirrors, name).await,
             Kind::Share => queues::starts(round.mirrors, name).await,
         };
-        memory.stored.insert(key.clone(), found.map_err(|error| not_stored(name, &error))?);
+        memory.stored.insert(key.clone(), found.map_err(|error| not_stored(name, *kind, &error))?);
     }
 
     let stored = memory.stored.entry(key.clone()).or_default();
@@ -261,14 +271,14 @@ async fn stored<'a>(
     Ok(stored)
 }
 
-async fn committed(mirrors: &Mirrors, name: &str) -> Result<Stored, ErrorReply> {
+async fn committed(mirrors: &Mirrors, name: &str) -> Result<StoredPositions, ErrorReply> {
     let catalogue = mirrors.catalogue();
     if catalogue.claim(name).is_none() || catalogue.share_groups().has_subscribed(name) {
-        return Ok(Stored::new());
+        return Ok(StoredPositions::new());
     }
 
     let Some(group) = mirrors.broker.ask(typed::consumer_group(name)).await? else {
-        return Ok(Stored::new());
+        return Ok(StoredPositions::new());
     };
     Ok(group.partitions.iter().map(|partition| (partition.log, None)).collect())
 }
@@ -369,7 +379,7 @@ async fn store(
             sending.push(send(round.mirrors, key, capped(changes, &limits), memory.stored.remove(key)));
         }
         for ((key, _), sent) in groups.iter().zip(join_all(sending).await) {
-            let stored = problems.check(sent.map_err(|error| not_stored(&key.0, &error))).flatten();
+            let stored = problems.check(sent.map_err(|error| not_stored(&key.0, key.1, &error))).flatten();
             memory.stored.extend(stored.map(|stored| (key.clone(), stored)));
         }
     }
@@ -399,8 +409,8 @@ async fn send(
     mirrors: &Mirrors,
     (name, kind): &GroupKey,
     mut changes: Changes,
-    mut stored: Option<Stored>,
-) -> Result<Option<Stored>, ErrorReply> {
+    mut stored: Option<StoredPositions>,
+) -> Result<Option<StoredPositions>, ErrorReply> {
     if let Some(stored) = &mut stored {
         changes.retain(|(log, new)| match new {
             Some(_) => stored.insert(*log, new.clone()).as_ref() != Some(new),
@@ -460,7 +470,7 @@ pub(crate) async fn yield_commits(
             let logs = part.iter().filter_map(|(key, _)| log_of(&catalogue, key)).collect();
             let yielded =
                 call(mirrors, ConsumerRequest::YieldCommits { name: group.name.clone(), logs }).await;
-            yielded.map_err(|error| MirrorProblem::of(not_stored(&group.name, &error)))?;
+            yielded.map_err(|error| MirrorProblem::of(not_stored(&group.name, group.kind, &error)))?;
         }
     }
     Ok(())
@@ -470,6 +480,6 @@ async fn call(mirrors: &Mirrors, request: ConsumerRequest) -> Result<Answer, Err
     Box::pin(mirrors.broker.call(Request::Consumers(request), Bytes::new())).await
 }
 
-fn not_stored(group: &str, error: &ErrorReply) -> Problem {
-    Problem::not_stored(format!("the offsets of group {}", quoted(group)), error)
+fn not_stored(group: &str, kind: Kind, error: &ErrorReply) -> Problem {
+    Problem::not_stored(format!("the offsets of {} {}", kind_name(kind == Kind::Share), quoted(group)), error)
 }

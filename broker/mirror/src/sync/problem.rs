@@ -1,4 +1,8 @@
-//! What a plan or a round of the comparison cannot copy, and why.
+//! What a mirror cannot copy, and why. `mirror plan` reports these problems before a mirror is created. `sync`,
+//! the task that copies topics, settings, offsets and ACLs, reports them in the status of a running mirror.
+//!
+//! A *failure* means that something is missing which the mirror must copy. A *warning* means that the mirror
+//! leaves something out on purpose, or cannot know it.
 
 use std::fmt::Display;
 
@@ -50,13 +54,13 @@ pub(crate) enum Problem {
     #[error("E2547 group offsets wait for partition {partition} of {}: {cause}", quoted(topic))]
     Waiting { topic: String, partition: i32, cause: String },
     #[error(
-        "E2548 group {} has members at the source: stop them, or cut their network path; a closed Streams application \
+        "E2548 consumer group or share group {} has members at the source: stop them, or cut their network path; a closed Streams application \
          counts until its session ends, after 45 s by default",
         quoted(group)
     )]
     Members { group: String },
     #[error(
-        "E2549 group {} has offsets for {} in an open transaction at the source: wait until that has ended",
+        "E2549 consumer group {} has offsets for {} in an open transaction at the source: wait until that has ended",
         quoted(group),
         quoted(topic)
     )]
@@ -79,7 +83,7 @@ pub(crate) enum Problem {
         quoted(pattern)
     )]
     NoMatch { pattern: String },
-    #[error("E2555 group {}: {result}", quoted(group))]
+    #[error("E2555 consumer group or share group {}: {result}", quoted(group))]
     Group { group: String, result: &'static str },
     #[error(
         "E2556 a denial of the source stops producers here, too: if it only fences them for their move, run \

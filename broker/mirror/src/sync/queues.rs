@@ -1,7 +1,13 @@
-//! Copies share groups: the first unfinished offset of each queue, and the settings.
+//! Copies share groups (KIP-932), so that their workers can continue after a *promotion*, which makes the
+//! copies writable.
 //!
-//! A mirrored log delivers nothing, so its queues have no progress of their own that a copy could undo. After a promotion,
-//! workers get every record from that offset on, also those that were finished out of order.
+//! The mirror copies the settings of each share group, and the first unfinished offset of each *queue*, which
+//! is the state of a share group for one partition. After a promotion, workers get every record from that
+//! offset on, including records that were finished out of order at the source. A share group that also works on
+//! channels outside of the mirror keeps its own settings.
+//!
+//! A mirrored log delivers nothing to workers. So its queues have no progress of their own that a copied
+//! offset could undo.
 //!
 //! Not here: when an offset may be stored (`positions`).
 
@@ -19,7 +25,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use super::Round;
 use super::groups::Position;
-use super::positions::{Changes, Stored};
+use super::positions::{Changes, StoredPositions};
 use super::problem::{Problem, Problems};
 use super::settings::BUILT_IN;
 use crate::Mirrors;
@@ -31,20 +37,22 @@ const PRINCIPAL: &str = "errors.deadletterqueue.principal";
 type Starts = BTreeMap<GroupId, Vec<(LogId, Offset)>>;
 type SettingChanges = BTreeMap<String, Option<String>>;
 
-/// Where the queues of a group begin in this cluster.
-pub(super) async fn starts(mirrors: &Mirrors, group: &str) -> Result<Stored, ErrorReply> {
+/// Where the queues of a share group begin in this cluster.
+pub(super) async fn starts(mirrors: &Mirrors, group: &str) -> Result<StoredPositions, ErrorReply> {
     if !mirrors.catalogue().share_groups().has_subscribed(group) {
-        return Ok(Stored::new());
+        return Ok(StoredPositions::new());
     }
 
-    let Some(found) = mirrors.broker.ask(typed::share_group(group)).await? else { return Ok(Stored::new()) };
+    let Some(found) = mirrors.broker.ask(typed::share_group(group)).await? else {
+        return Ok(StoredPositions::new());
+    };
     let at =
         |start: Offset| Some(Position { offset: i64::try_from(start.get()).ok()?, metadata: String::new() });
     Ok(found.queues.iter().map(|queue| (queue.log, at(queue.start))).collect())
 }
 
-/// Fails if the group has locked or dead records in `channels`. No lock expires in a mirrored log, and a queue with one
-/// cannot move.
+/// Fails if the share group has locked or dead records in `channels`. No lock expires in a mirrored log, and
+/// a queue with one cannot move.
 pub(super) async fn check_idle(
     mirrors: &Mirrors,
     group: &str,
@@ -65,7 +73,7 @@ pub(super) async fn check_idle(
     Ok(())
 }
 
-/// Moves the queues of a group, and subscribes it where necessary.
+/// Moves the queues of a share group, and subscribes it where necessary.
 pub(super) async fn store(mirrors: &Mirrors, group: &str, changes: &Changes) -> Result<(), ErrorReply> {
     let catalogue = mirrors.catalogue();
     let mut by_channel: BTreeMap<&str, Starts> = BTreeMap::new();
@@ -122,7 +130,8 @@ pub(super) async fn configure(round: &Round<'_>, groups: &[String], problems: &m
                 "it keeps its settings, because it also works on channels that the mirror does not follow";
             problems.warn(Problem::Group { group, result });
         } else if let Err(error) = mirrors.broker.queues().configure(&group, changes, false).await {
-            problems.fail(Problem::not_stored(format!("the settings of group {}", quoted(&group)), error));
+            problems
+                .fail(Problem::not_stored(format!("the settings of share group {}", quoted(&group)), error));
         }
     }
 }
@@ -173,7 +182,7 @@ async fn differences(
             Some(_) | None => {}
         }
 
-        let subject = format!("group {}", quoted(group));
+        let subject = format!("share group {}", quoted(group));
         let setting = format!("{name}={value}");
         if name == DEAD_LETTERS && !value.is_empty() && !has_target {
             let result = "is left out, because the mirror does not copy that topic".to_owned();

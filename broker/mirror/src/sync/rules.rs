@@ -1,16 +1,25 @@
-//! Copies ACLs, and never allows more than the source does.
+//! Copies the ACLs of a source, and never allows more than the source does.
 //!
-//! 1. A rule is narrowed to the mirror's topics and groups. So `*` opens and closes no other channel of this cluster, and
-//!    none of its [local groups](LocalGroups).
-//! 2. A denial also covers its part of each copied allowance, with the names that do not exist yet.
-//! 3. Where no rule has the same meaning, an allowance is left out, and a denial is widened.
-//! 4. Denials arrive before allowances, and leave after them.
+//! A literal copy would be dangerous: an ACL for `*` would also cover the channels of other tenants here, and
+//! some of Kafka's ACLs have no equivalent. So each ACL is translated into *rules* of this cluster:
 //!
-//! Operators may close a promoted topic at the source. That must not lock out the clients that have moved. So nothing new
-//! reaches a promoted channel, and a rule stays as it is once all its channels are promoted.
+//! 1. A rule is narrowed to the mirror's topics, consumer groups and share groups. So `*` opens and closes no
+//!    other channel of this cluster, and none of its [local groups](LocalGroups): the consumer groups and share
+//!    groups that read only such other channels. A rule for transactional ids cannot be narrowed, and is copied
+//!    whole.
+//! 2. A denial also covers its overlap with each copied allowance, including names that do not exist yet. So
+//!    narrowing a denial never uncovers an allowance.
+//! 3. If no rule has the same meaning as an ACL, an allowance is left out, and a denial is widened.
+//! 4. Denials are added before allowances, and removed after them. So an interrupted change never allows too
+//!    much.
 //!
-//! Before a promotion, a denial may be a ban or a fence against producers. Only an operator knows. So it is copied, and
-//! [`fences`] names it in the plan, the status and the result of the promotion.
+//! A *promotion* makes a copy writable, and its clients then move here. Operators may close such a topic at the
+//! source. That must not lock out the clients that have moved here. So no new rule covers a promoted channel,
+//! and a rule stays as it is once all its channels are promoted.
+//!
+//! Before a promotion, a denial may be a permanent ban, or a *fence* that only stops producers for the move.
+//! Only an operator knows which it is. So the denial is copied, and [`fences`] warns of it in `mirror plan`,
+//! the status and the result of the promotion.
 //!
 //! Not here: which rules belong to a mirror (`tidelog_state::mirrors`).
 
@@ -43,7 +52,7 @@ use crate::{Mirrors, lifecycle};
 
 /// The rules for the ACLs of a source.
 #[derive(Debug, Default)]
-pub(crate) struct Translated {
+pub(crate) struct AclTranslation {
     pub(crate) rules: Acls,
     /// The ACLs that are left out or widened.
     pub(crate) inexact: Vec<Problem>,
@@ -51,7 +60,7 @@ pub(crate) struct Translated {
     pub(crate) inexact_for: BTreeMap<String, Option<Code>>,
 }
 
-impl Translated {
+impl AclTranslation {
     fn note(&mut self, acl: &AclCreation, problem: Problem) {
         self.inexact_for.entry(acl.principal.clone()).or_insert_with(|| problem.code());
         self.inexact.push(problem);
@@ -67,7 +76,7 @@ pub(crate) struct Scope {
     pub(crate) promoted: BTreeSet<String>,
     /// All other channels of this cluster.
     pub(crate) others: BTreeSet<String>,
-    /// The groups of this cluster that are not local.
+    /// The consumer groups and share groups of this cluster that are not local.
     pub(crate) groups: BTreeSet<String>,
     pub(crate) local_groups: BTreeSet<String>,
     /// The rules that the mirror has copied.
@@ -168,10 +177,10 @@ impl Scope {
         rules
     }
 
-    pub(crate) fn translate(&self, acls: &[DescribeAclsResource]) -> Translated {
+    pub(crate) fn translate(&self, acls: &[DescribeAclsResource]) -> AclTranslation {
         let (allowances, denials): (Vec<_>, Vec<_>) =
             bindings_in(acls).partition(|acl| acl.permission_type == ALLOW);
-        let mut all = Translated { rules: self.of_promoted(), ..Translated::default() };
+        let mut all = AclTranslation { rules: self.of_promoted(), ..AclTranslation::default() };
         for acl in &allowances {
             let Ok(resource) = bindings::resource(acl) else {
                 all.note(acl, left_out(acl, "no rule can name its resource"));
@@ -255,7 +264,7 @@ impl Scope {
         &self,
         acl: &AclCreation,
         allowed: &BTreeSet<Resource>,
-        all: &mut Translated,
+        all: &mut AclTranslation,
     ) -> Result<(), &'static str> {
         let whole = denied_resource(acl).ok_or("nothing here can have the name of its resource")?;
         let mut parts: BTreeSet<Resource> = self.narrow(whole.clone()).into_iter().collect();
@@ -478,7 +487,7 @@ pub(super) async fn sync(round: &Round<'_>, local_groups: &mut LocalGroups, prob
     let mut scope = Scope::of(&catalogue, round.name, &round.mirror.spec, &round.mirror.cluster_id);
     let knows_groups = !acls.iter().any(|resource| resource.resource_type == bindings::GROUP)
         || problems.check(scope.find_local_groups(round.mirrors, local_groups).await).is_some();
-    let Translated { rules, inexact, .. } = scope.translate(&acls);
+    let AclTranslation { rules, inexact, .. } = scope.translate(&acls);
     let mut steps = catalogue.rules_to_copy(round.name, &rules);
 
     steps.retain(|rule| knows_groups || rule.resource.kind != ResourceKind::ConsumerGroup);

@@ -1,7 +1,13 @@
-//! The settings that the copy of a topic gets: the effective values of the source, whatever their origin.
+//! Chooses the settings for the copy of a topic, so that the copy keeps the same records as the source.
 //!
-//! Kafka reports a broker's `log.retention.hours` as a built-in default, and our own defaults differ. So the channel
-//! stores each value that has an effect. No default of a prefix can then change what it keeps.
+//! It is not enough to copy the settings that were set for the topic. Kafka reports a broker's
+//! `log.retention.hours` as a built-in default, and our own defaults differ. So the channel stores the
+//! effective values of the source, whatever their origin. The defaults that this cluster has for a prefix of
+//! channel names then cannot change what the channel keeps.
+//!
+//! Settings about the replicas, the tiering or the state of one cluster are not copied. A setting or a value
+//! that tidelog does not have is left out or adjusted, with a warning. There is no warning for an unknown
+//! setting that has Kafka's built-in default.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +39,7 @@ const LOCAL: [Setting; 11] = [
 
 /// The settings of a topic, as a channel can have them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct WantedSettings {
     /// All copied values.
     pub(crate) values: Settings,
     /// Each `NAME=VALUE` that the channel does not get, and what happens instead.
@@ -42,7 +48,7 @@ pub(crate) struct Wanted {
     pub(crate) is_tiered: bool,
 }
 
-impl Wanted {
+impl WantedSettings {
     /// The values that a channel with the settings `own` lacks.
     pub(super) fn missing_in(&self, own: &Settings) -> Settings {
         let is_missing = |(setting, value): &(Setting, &Value)| match own.get(*setting) {
@@ -68,8 +74,8 @@ fn is_copied(setting: Setting) -> bool {
 }
 
 /// Translates the settings of one topic.
-pub(crate) fn wanted(configs: &[DescribeConfigsResourceResult]) -> Wanted {
-    let mut wanted = Wanted::default();
+pub(crate) fn wanted(configs: &[DescribeConfigsResourceResult]) -> WantedSettings {
+    let mut wanted = WantedSettings::default();
     for config in configs {
         let Some(text) = &config.value else { continue };
         let mut refuse = |result: String| wanted.refused.push((format!("{}={text}", config.name), result));
@@ -99,13 +105,16 @@ pub(crate) fn wanted(configs: &[DescribeConfigsResourceResult]) -> Wanted {
 pub(crate) async fn read(
     client: &Client,
     topics: &[String],
-) -> Result<BTreeMap<String, Result<Wanted, SourceError>>, SourceError> {
+) -> Result<BTreeMap<String, Result<WantedSettings, SourceError>>, SourceError> {
     match client.settings(Client::TOPIC, topics).await {
         Ok(found) => {
             Ok(found.into_iter().map(|(name, configs)| (name, configs.map(|all| wanted(&all)))).collect())
         }
         Err(SourceError::Unsupported { .. }) => {
-            let wanted = Wanted { values: [(Setting::CleanupPolicy, DELETE)].into(), ..Wanted::default() };
+            let wanted = WantedSettings {
+                values: [(Setting::CleanupPolicy, DELETE)].into(),
+                ..WantedSettings::default()
+            };
             Ok(topics.iter().map(|name| (name.clone(), Ok(wanted.clone()))).collect())
         }
         Err(error) => Err(error),

@@ -1,7 +1,10 @@
-//! Gives each matching topic a channel, with its partitions and its settings.
+//! Gives each topic that matches a mirror's patterns a channel, with the topic's partitions and settings.
 //!
-//! A channel is created only with the settings of its topic, because its copy must know whether the source compacts. A
-//! topic that is missing or has another id changes nothing here: it may only be hidden.
+//! The task that copies records must know from the first record on whether the source compacts a topic, because
+//! it judges missing offsets by that. So a channel is created only together with the settings of its topic.
+//!
+//! If a topic is missing at the source or has another id, its channel stays as it is, and the mirror reports a
+//! problem. The topic may only be hidden from the mirror's user, and the channel may be the last copy.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +21,7 @@ use super::problem::{Problem, Problems};
 use super::{Round, settings};
 use crate::source::Metadata;
 
-/// So many topics are in one request for settings, and in one raft entry. A round compares the settings of so many
+/// Most topics in one request for settings, and in one raft entry. A round compares the settings of so many
 /// existing channels, because each has about 40.
 pub(crate) const TOPICS_AT_ONCE: usize = 250;
 

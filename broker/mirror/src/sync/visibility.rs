@@ -1,8 +1,10 @@
-//! Finds out what the source hides. Kafka leaves the topics and groups that a user may not see out of its lists, without
-//! an error.
+//! Finds the topics that the source hides from the mirror's user, and makes sure that it hides no consumer
+//! group or share group. Otherwise a mirror would look complete without them.
 //!
-//! A user who may describe the cluster gets the names of all groups. Such a user also gets the sizes of all partitions, and
-//! so the names of hidden topics.
+//! Kafka leaves the topics, consumer groups and share groups that a user may not see out of its lists,
+//! without an error. So the mirror's user needs the permission to describe the cluster. Such a user gets the
+//! names of all groups. Such a user also gets the sizes of all partitions, which reveal the names of hidden
+//! topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,14 @@
-//! Read-only channels and copied tails do not prove that the clients can return to the source. `failback` also checks this:
+//! The last checks of `mirror failback`, before the clients return to the *source*, the cluster that they used
+//! before they moved here.
+//!
+//! The command has made the channels read-only, and has copied their new records to the source. That does not
+//! yet prove that the clients can return:
 //!
 //! | subject | the problem | the rule |
 //! |---|---|---|
-//! | groups | a consumer commits offsets after they were copied, and repeats that work at the source | no offset changes for [`QUIET`], and no group has members at its end |
-//! | permissions | a permission that was withdrawn here works again at the source | the source allows nothing that this cluster has withdrawn or denied |
-//! | channels | the operator takes the returned channels for all | the report names those that stay |
+//! | consumer groups and share groups | A consumer commits here after its offsets were copied, and would repeat that work at the source. | No offset may change for [`QUIET`]. After that time, no reader of these channels may have members or workers. |
+//! | permissions | A permission that was withdrawn here would work again at the source. | The source must allow nothing that this cluster has withdrawn or denied. If the mirror has not copied ACLs, the report only reminds the operator. |
+//! | channels | The operator may believe that all channels have returned. | The report names the writable channels that stay here and may belong to the same applications. |
 //!
 //! Not here: the order of the steps (`tidelog_operations::mirror`).
 
@@ -20,7 +24,7 @@ use tidelog_wire::lengths::wide;
 
 use super::groups::{Commits, GroupCommit, all_commits};
 use crate::jobs::sides::{not_ready, retried};
-use crate::jobs::{Found, Job, JobError, Result};
+use crate::jobs::{Findings, Job, JobError, Result};
 use crate::source::{SourceError, printable};
 use crate::sync::rules::is_tidelog;
 use crate::verify::acls::Copies;
@@ -37,14 +41,18 @@ pub(crate) async fn check(job: Job<'_>) -> Result<Vec<MirrorCheck>> {
     let after = all_commits(job).await?;
 
     let names = group_names(after.values().flatten());
-    let mut groups = Found { compared: wide(names.len()), ..Found::default() };
+    let mut groups = Findings { compared: wide(names.len()), ..Findings::default() };
     let active = [
-        (consumer_groups_with_members(job, &catalogue).await?, "has members"),
-        (share_groups_with_workers(job, &catalogue).await?, "has workers"),
-        (moved_groups(&before, &after), "has committed an offset in the last 10 s"),
+        (consumer_groups_with_members(job, &catalogue).await?, "consumer group", "has members"),
+        (share_groups_with_workers(job, &catalogue).await?, "share group", "has workers"),
+        (
+            moved_groups(&before, &after),
+            "consumer group or share group",
+            "has committed an offset in the last 10 s",
+        ),
     ];
-    for (names, what) in active {
-        let problems = names.iter().map(|name| JobError::GroupActive { group: printable(name), what });
+    for (names, kind, what) in active {
+        let problems = names.iter().map(|name| JobError::GroupActive { kind, group: printable(name), what });
         groups.problems.extend(problems);
     }
 
@@ -114,7 +122,7 @@ async fn share_groups_with_workers(job: Job<'_>, catalogue: &Catalogue) -> Resul
 }
 
 /// Names the writable channels that stay, if they may belong to the applications that return.
-fn channels(job: Job<'_>, catalogue: &Catalogue) -> Result<Found> {
+fn channels(job: Job<'_>, catalogue: &Catalogue) -> Result<Findings> {
     let Mirror { spec, released, .. } = job.mirror()?;
     let oldest_copy = catalogue.linked(&job.run.name).map(|(copy, _)| copy.generation).min();
     let live = catalogue.channels_of_clients().filter(|channel| channel.is_live());
@@ -143,13 +151,13 @@ fn channels(job: Job<'_>, catalogue: &Catalogue) -> Result<Found> {
             "changelogs have other offsets there: delete the state directories of Kafka Streams".to_owned(),
         );
     }
-    Ok(Found { compared: wide(returning.len()), problems: Vec::new(), remarks })
+    Ok(Findings { compared: wide(returning.len()), problems: Vec::new(), remarks })
 }
 
-async fn permissions(job: Job<'_>, catalogue: &Catalogue, groups: &BTreeSet<String>) -> Result<Found> {
-    let not_compared = |why: &str| Found {
+async fn permissions(job: Job<'_>, catalogue: &Catalogue, groups: &BTreeSet<String>) -> Result<Findings> {
+    let not_compared = |why: &str| Findings {
         remarks: vec![format!("{why}: withdraw at the source what you have withdrawn here")],
-        ..Found::default()
+        ..Findings::default()
     };
     let mirror = job.mirror()?;
     if !mirror.spec.acls {
@@ -161,7 +169,7 @@ async fn permissions(job: Job<'_>, catalogue: &Catalogue, groups: &BTreeSet<Stri
         Ok(Some(acls)) => acls,
         Ok(None) => return Ok(not_compared("the source checks no permissions")),
         Err(SourceError::Unsupported { .. }) => return Ok(not_compared("the source does not tell its ACLs")),
-        Err(error) => return Ok(Found { problems: vec![error.into()], ..Found::default() }),
+        Err(error) => return Ok(Findings { problems: vec![error.into()], ..Findings::default() }),
     };
 
     let returning = catalogue.channels().filter(|channel| returns(job, catalogue, channel));
@@ -170,7 +178,7 @@ async fn permissions(job: Job<'_>, catalogue: &Catalogue, groups: &BTreeSet<Stri
     let is_tidelog = is_tidelog(&mirror.cluster_id);
 
     let compared = wide(acls.iter().map(|resource| resource.acls.len()).sum());
-    let mut found = Found { compared, ..Found::default() };
+    let mut found = Findings { compared, ..Findings::default() };
     copies.revived(catalogue.acls(), &mirror.rules, &acls, is_tidelog, &mut found);
     let only_here = copies.surplus(catalogue.acls(), &mirror.rules, &acls, is_tidelog);
     found.remarks.extend(only_here.iter().map(ToString::to_string));

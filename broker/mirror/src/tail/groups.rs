@@ -1,8 +1,15 @@
-//! Sets the offsets of this cluster's consumer groups and share groups at the destination of a tail.
+//! Sets the offsets of this cluster's consumer groups and share groups in another cluster, so that their
+//! clients can continue there. Before that, `mirror copy-tail` has sent that cluster the records that only this
+//! cluster has.
 //!
-//! Markers, aborted records and gaps take no offsets there. So the new offset is the beginning of the tail there, plus the
-//! number of its records that the group has read. Compaction here can only make that too low: the group then reads records
-//! again, and skips none. For the same reason, no group is moved past records of other producers there.
+//! The copied records (the tail) have other offsets at the destination, because transaction markers, aborted
+//! records and gaps take no offsets there. So a group's new offset is the offset at which the tail begins
+//! there, plus the number of the tail's records that the group has read. For example, if the tail begins at
+//! 100 there, and a group has read 7 records and 2 markers of it, the group gets 107.
+//!
+//! Compaction in this cluster can only make the result too low. The group then reads records again, but skips
+//! none. To skip none, a group is also never moved past records that other producers have written at the
+//! destination.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +26,7 @@ use crate::jobs::positions::{own_consumer_groups, own_positions, positions};
 use crate::jobs::sides::{RemotePartition, Side, retried};
 use crate::jobs::{Job, JobError, Result};
 use crate::source::{Bound, SourceError};
+use crate::sync::groups::kind_name;
 
 /// The commits of each log, by offset.
 pub(crate) type Commits = BTreeMap<LogId, Vec<GroupCommit>>;
@@ -75,15 +83,20 @@ pub(super) async fn translate(
                 let why = error
                     .refusal()
                     .map_or_else(|| error.to_string(), |code| format!("the destination answers {code}"));
-                JobError::GroupNotMoved { group: commit.group.clone(), offset, why }
-                    .add_to(&mut result.outcome, &mut result.messages);
+                JobError::GroupNotMoved {
+                    kind: kind_name(commit.is_share),
+                    group: commit.group.clone(),
+                    offset,
+                    why,
+                }
+                .add_to(&mut result.outcome, &mut result.messages);
             }
         }
     }
     Ok(())
 }
 
-/// Whether `log` has groups, and each has committed `offset` or a later one.
+/// Whether `log` has consumer groups and share groups, and each has committed `offset` or a later one.
 pub(super) async fn are_beyond(job: Job<'_>, log: LogId, offset: u64) -> Result<bool> {
     let commits = job.run.commits.get_or_try_init(|| all_commits(job)).await?;
     // The first unfinished record of a queue rises with the log start, so it does not show what was read.
@@ -124,7 +137,7 @@ async fn set(
     let key = &destination.key;
     let group_id = commit.group.clone();
     let coordinator = client.coordinator(&group_id).await?;
-    let subject = format!("group `{group_id}`");
+    let subject = format!("{} `{group_id}`", kind_name(commit.is_share));
     let there = positions(client, &coordinator, &group_id, commit.is_share).await?;
     let there = there.into_iter().find(|(of, _)| of == key);
 

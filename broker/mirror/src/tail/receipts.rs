@@ -1,7 +1,11 @@
-//! Tells `recopy` and the watch what `copy-tail` has done.
+//! `mirror copy-tail` copies the *tail* of a log, the records that only this cluster has, to another cluster.
+//! This module records for which logs that is complete.
 //!
-//! A run that has copied the whole tail of a log leaves a cursor at its end: a receipt. That holds only while the log
-//! still ends there and takes no records of clients.
+//! `mirror recopy`, which deletes a channel to copy it anew, must not delete records that exist only here. And
+//! `watch`, which looks for forgotten producers at the source, must not report the records that `copy-tail` has
+//! put there. So a run that has copied the whole tail of a log leaves a *receipt*: a cursor (a named offset
+//! that is stored with the log) at the log end. A receipt is valid only while the log still ends there, and
+//! while clients cannot write to the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +18,7 @@ use tidelog_wire::ids::LogId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::writer::{Progress, cursor_prefix};
-use crate::lifecycle::Answered;
+use crate::lifecycle::MirrorResult;
 use crate::source::Metadata;
 use crate::{Mirrors, copies};
 
@@ -77,7 +81,7 @@ pub(crate) async fn of_cluster(mirrors: &Mirrors, logs: &[LogId]) -> BTreeMap<Lo
     all
 }
 
-pub(crate) async fn answer(mirrors: &Mirrors, logs: &[LogId]) -> Answered {
+pub(crate) async fn answer(mirrors: &Mirrors, logs: &[LogId]) -> MirrorResult {
     let catalogue = mirrors.current_catalogue().await?;
     let group_of = |log: &LogId| current_group(&mirrors.handle, &catalogue, *log).ok();
     let groups = logs.iter().filter_map(group_of).collect();

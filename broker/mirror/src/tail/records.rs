@@ -1,6 +1,8 @@
-//! Reads the records of a tail, and packs them into new batches.
+//! Reads the records that `mirror copy-tail` sends to another cluster, and packs them into new batches. These
+//! records, the *tail*, are the committed records that only this cluster has.
 //!
-//! The old batches will not do: they have other producers, belong to transactions, or have gaps from compaction.
+//! The stored batches cannot be sent as they are: they have other producers, belong to transactions, or have
+//! gaps from compaction.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -8,11 +10,11 @@ use std::ops::Range;
 use tidelog_broker::Isolation;
 use tidelog_wire::batch::{Batch, Codec};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Record};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Record};
 
 use super::Kind;
 use crate::jobs::Result;
-use crate::jobs::reader::{Read, Reader};
+use crate::jobs::reader::{CheckedBatch, Reader};
 use crate::jobs::sides::Side;
 use crate::source::Bound;
 
@@ -56,7 +58,7 @@ impl TailReader<'_> {
         {
             let mut known = Vec::new();
             if let Some(other) = &mut self.other
-                && let Some(theirs) = other.ending_at(read.last).await?.filter(Read::has_records)
+                && let Some(theirs) = other.ending_at(read.last).await?.filter(CheckedBatch::has_records)
             {
                 if theirs.equals(&read) {
                     continue;
@@ -107,7 +109,7 @@ impl TailReader<'_> {
                 Vec::from_iter(record.headers.iter().map(|header| (&*header.key, header.value.as_deref())));
             let pushed =
                 builder.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &headers);
-            if pushed.map_err(|error| local.unreadable(record.offset.get(), &error))? == Pushed::Full {
+            if pushed.map_err(|error| local.unreadable(record.offset.get(), &error))? == PushOutcome::Full {
                 break;
             }
             end = record.offset.get() + 1;

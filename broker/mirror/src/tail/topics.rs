@@ -1,4 +1,9 @@
-//! Finds the channels that have a tail, and gives the destination the topics and partitions for them.
+//! `mirror copy-tail` sends the records that only this cluster has to another cluster. This module prepares a
+//! run: it finds the channels with records to copy, and creates their topics and partitions at the destination.
+//!
+//! It never changes the settings of an existing topic. But it refuses a topic whose retention or compaction
+//! would remove records which the channel keeps. A run with `--prefix` skips that check. Its new topics get
+//! unlimited retention, and no compaction.
 
 use tidelog_messages::kafka::{
     ApiKey, CreatableTopic, CreatableTopicConfig, CreatePartitionsRequest, CreatePartitionsTopic,
@@ -7,7 +12,7 @@ use tidelog_messages::kafka::{
 use tidelog_state::channels::Channel;
 use tidelog_state::channels::settings::Setting;
 
-use crate::jobs::sides::{Remote, retried};
+use crate::jobs::sides::{RemoteCluster, retried};
 use crate::jobs::{Job, JobError, Result};
 use crate::source::{Client, SourceError};
 
@@ -133,7 +138,7 @@ fn settings(job: Job<'_>, channel: &Channel, prefix: &str) -> Result<Vec<Creatab
     Ok(configs.collect())
 }
 
-async fn provide(destination: &Remote, topic: &CreatableTopic) -> Result<(), SourceError> {
+async fn provide(destination: &RemoteCluster, topic: &CreatableTopic) -> Result<(), SourceError> {
     let metadata = destination.metadata().await?;
     let client = &destination.client;
     if metadata.partition(&topic.name, topic.num_partitions - 1).is_some() {

@@ -1,11 +1,18 @@
-//! Writes each record of a tail once, however often the command is interrupted or repeated.
+//! `mirror copy-tail` sends the records that only this cluster has to another cluster. This module writes each
+//! record exactly once, however often the command is interrupted or repeated.
 //!
-//! 1. Before it sends a batch, it stores the batch's range, producer and sequence in a cursor of the log.
-//! 2. It sends the batch as an idempotent producer, and waits for all replicas.
-//! 3. A later run looks for that batch at the destination. If it is not there, the run sends the same range with the same
-//!    producer and sequence. So the destination drops one of the two if the first is still on its way.
+//! After an interruption, nobody knows whether the last batch has arrived, or is still on its way. So the
+//! writer records each batch before it sends the batch:
 //!
-//! Only the leader can store a cursor, and a node runs one job for a log. So no two jobs send different batches.
+//! 1. It stores the batch's range of offsets, producer id and sequence number in a *cursor*, a named offset
+//!    that is replicated with the log.
+//! 2. It sends the batch as an idempotent producer (KIP-98), and waits for all replicas.
+//! 3. A later run looks for that batch at the destination. If the batch is missing, the run sends the same
+//!    range with the same producer id and sequence number. If the first batch was only late, the destination
+//!    drops one of the two as a duplicate.
+//!
+//! Only the leader can store a cursor, and a node runs only one job for a log. So no two jobs send different
+//! batches.
 
 use tidelog_broker::Isolation;
 use tidelog_messages::kafka::{

@@ -1,11 +1,18 @@
-//! Compares ACLs. It does not translate them again, but asks four questions in Kafka's own terms:
+//! Compares the ACLs of the source with the permission rules of this cluster, for `mirror verify`.
+//!
+//! Translating the ACLs again would repeat any mistake of the translation. So this module asks four questions
+//! in Kafka's own terms:
 //!
 //! 1. Does the source have each allowance and each denial that the mirror has copied?
-//! 2. Does this cluster have what the source plainly allows or denies on the mirror's channels and groups?
-//! 3. Does a copied allowance open a local group?
-//! 4. Does a rule that the mirror has not copied allow more on the copies than the source does? The plan asks this too.
+//! 2. Does this cluster allow and deny what the source does on the mirror's channels, consumer groups and
+//!    share groups? Only ACLs that a rule can express count.
+//! 3. Does a copied allowance open a *local* consumer group or share group, which reads only channels outside
+//!    of the mirror?
+//! 4. Does a rule that the mirror has not copied allow more on the copies than the source does? `mirror plan`
+//!    asks this too.
 //!
-//! `failback` asks the reverse of the last one: see `revived`.
+//! `mirror failback` asks the reverse of the last question: does the source allow more than this cluster? See
+//! `revived`.
 
 mod revived;
 
@@ -23,7 +30,7 @@ use tidelog_state::cluster::events::quoted;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::Mirror;
 
-use crate::jobs::{Found, Job, JobError, Result};
+use crate::jobs::{Findings, Job, JobError, Result};
 use crate::protection::LocalGroups;
 use crate::source::printable;
 use crate::sync::problem::Problem;
@@ -216,7 +223,7 @@ async fn local_groups(
     job: Job<'_>,
     catalogue: &Catalogue,
     mirror: &Mirror,
-    found: &mut Found,
+    found: &mut Findings,
 ) -> Result<BTreeSet<String>> {
     let is_linked = |generation| catalogue.link(generation).is_some_and(|link| link.mirror == job.run.name);
     let others =
@@ -237,7 +244,7 @@ async fn local_groups(
     Ok(local)
 }
 
-pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
+pub(super) async fn compare(job: Job<'_>, found: &mut Findings) -> Result<()> {
     let resources = job.run.source.client.acls().await?.unwrap_or_default();
     let mirror = job.mirror()?;
     let catalogue = job.mirrors.catalogue();

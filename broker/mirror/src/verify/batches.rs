@@ -1,11 +1,13 @@
-//! Walks through a source and its copy in the order of offsets.
+//! Compares the batches of a source and its copy in the order of their offsets, for `mirror verify`.
 //!
-//! Markers and empty batches differ on purpose, so only batches with records count. Each is compared from byte 16 on,
-//! and with what a reader of committed records gets at its offset. That takes a second reader, which fetches only where a
-//! transaction is.
+//! A correct copy is not equal byte for byte: transaction markers and empty batches differ on purpose. So
+//! only batches with records count. Each such batch is compared from byte 16 on, which leaves out the leader
+//! epoch, and must have the same base offset. A reader of committed records must also find the same outcome,
+//! committed or aborted, for the batch on both sides. A second reader checks that, and fetches only for the
+//! batches of transactions.
 //!
-//! The two sides compact at different times. So in a compacted log each common offset must have the same record, and
-//! `keys` judges the records that only one side has.
+//! The two sides compact at different times. So in a compacted log, each offset that both sides have must
+//! have the same record. `keys` judges the records that only one side has.
 
 use std::cmp::Ordering;
 
@@ -16,7 +18,7 @@ use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::records::Record;
 
 use super::keys::Suspects;
-use crate::jobs::reader::{Read, Reader};
+use crate::jobs::reader::{CheckedBatch, Reader};
 use crate::jobs::sides::{self, Bounds, Side};
 use crate::jobs::{Job, JobError, Result};
 
@@ -66,7 +68,7 @@ struct Walk<'a> {
     stable: u64,
 }
 
-type Step = (Read, Outcome);
+type Step = (CheckedBatch, Outcome);
 
 impl<'a> Walk<'a> {
     fn new(side: Side<'a>, start: u64, stable: u64, end: u64) -> Self {
@@ -82,7 +84,7 @@ impl<'a> Walk<'a> {
         let outcome = if read.last >= self.stable {
             Outcome::Open
         } else if read.batch.is_transactional() {
-            let origin = |read: &Read| (read.batch.header().producer_id, read.batch.max_timestamp());
+            let origin = |read: &CheckedBatch| (read.batch.header().producer_id, read.batch.max_timestamp());
             match self.committed.ending_at(read.last).await? {
                 Some(found) if found.has_records() => Outcome::Committed,
                 Some(found) if found.is_aborted && origin(&found) == origin(&read) => Outcome::Aborted,
@@ -196,7 +198,7 @@ impl Comparison<'_> {
         &self,
         pair: (Option<&'s Step>, Option<&'s Step>),
         floor: u64,
-    ) -> Result<Option<&'s Read>> {
+    ) -> Result<Option<&'s CheckedBatch>> {
         let (read, what) = match pair {
             (Some((theirs, there)), Some((ours, here))) => {
                 if !self.may_be(ours, *there, *here) {
@@ -218,7 +220,7 @@ impl Comparison<'_> {
     }
 
     /// Whether a correct copy can have the outcome `here`.
-    fn may_be(&self, read: &Read, there: Outcome, here: Outcome) -> bool {
+    fn may_be(&self, read: &CheckedBatch, there: Outcome, here: Outcome) -> bool {
         match (there, here) {
             (Outcome::Removed, _) | (_, Outcome::Removed) => self.is_compacted,
             // The marker may come after the copy's end.

@@ -1,7 +1,9 @@
-//! Compares the offsets of consumer groups and share groups, and the settings of share groups.
+//! Compares the offsets of consumer groups and share groups, and the settings of share groups, for
+//! `mirror verify`.
 //!
-//! An active group moves faster than the sync. So its copy is right once it lies between two offsets that the source has
-//! had since the comparison began. If the group stands still, offset and metadata must be equal.
+//! An active consumer group commits faster than the mirror copies offsets, so the two sides may never be equal.
+//! A copied offset is therefore right once it lies between two offsets that the source has had since the
+//! comparison began. If the source's offset does not move, offset and metadata must be equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +11,13 @@ use tidelog_state::queues::DEAD_LETTERS;
 use tidelog_wire::ids::LogId;
 
 use crate::jobs::positions::{Position, own_consumer_groups, own_positions, positions};
-use crate::jobs::{Found, Job, JobError, Result};
+use crate::jobs::{Findings, Job, JobError, Result};
 use crate::source::{Bound, Client, SourceError, TopicPartition, printable};
+use crate::sync::groups::kind_name;
 
-/// What the earlier looks have found, by group and log.
+/// What the earlier readings of the source have found, by group and log.
 #[derive(Default)]
-pub(super) struct Seen {
+pub(super) struct PositionHistory {
     /// Set after the first complete look. Later commits in other partitions are none of this comparison's business.
     is_complete: bool,
     first: BTreeMap<(String, LogId), Position>,
@@ -31,7 +34,7 @@ fn mirrored_logs(job: Job<'_>) -> BTreeMap<TopicPartition, LogId> {
     logs
 }
 
-pub(super) async fn compare(job: Job<'_>, seen: &mut Seen, found: &mut Found) -> Result<()> {
+pub(super) async fn compare(job: Job<'_>, seen: &mut PositionHistory, found: &mut Findings) -> Result<()> {
     let client = &job.run.source.client;
     let spec = job.mirror()?.spec;
     let logs = mirrored_logs(job);
@@ -68,9 +71,11 @@ pub(super) async fn compare(job: Job<'_>, seen: &mut Seen, found: &mut Found) ->
         }
 
         match positions(client, &coordinator, &group, is_share).await {
-            Err(error @ SourceError::Unsupported { .. }) => found
-                .remarks
-                .push(format!("group `{}` is neither copied nor compared: {error}", printable(&group))),
+            Err(error @ SourceError::Unsupported { .. }) => found.remarks.push(format!(
+                "{} `{}` is neither copied nor compared: {error}",
+                kind_name(is_share),
+                printable(&group)
+            )),
             theirs => pairs.push((group, is_share, own, theirs?)),
         }
     }
@@ -89,7 +94,13 @@ pub(super) async fn compare(job: Job<'_>, seen: &mut Seen, found: &mut Found) ->
             // The copy of an offset is never beyond the log. A queue cannot be before it either.
             let lowest = if is_share { start.clone()?.cast_signed() } else { i64::MIN };
             let within = |at: i64, end: u64| at.max(lowest).min(end.cast_signed());
-            let place = format!("group `{}` in partition {} of `{}`", printable(&group), key.1, key.0);
+            let place = format!(
+                "{} `{}` in partition {} of `{}`",
+                kind_name(is_share),
+                printable(&group),
+                key.1,
+                key.0
+            );
             match own.get(log) {
                 Some((_, false)) => found
                     .remarks
@@ -120,11 +131,12 @@ fn copied(job: Job<'_>, own: &BTreeMap<LogId, (Position, bool)>) -> BTreeSet<Log
 }
 
 /// The source has no position of the group in these `logs`. A share group has a queue for each partition here.
-fn only_here(job: Job<'_>, group: &str, is_share: bool, logs: &BTreeSet<LogId>, found: &mut Found) {
+fn only_here(job: Job<'_>, group: &str, is_share: bool, logs: &BTreeSet<LogId>, found: &mut Findings) {
     for log in logs {
         let group = printable(group);
         let log = job.mirrors.handle.describe_log(*log);
-        let what = format!("group `{group}` has an offset in {log}, and none at the source");
+        let what =
+            format!("{} `{group}` has an offset in {log}, and none at the source", kind_name(is_share));
         if is_share {
             found.remarks.push(what);
         } else {
@@ -133,7 +145,7 @@ fn only_here(job: Job<'_>, group: &str, is_share: bool, logs: &BTreeSet<LogId>, 
     }
 }
 
-async fn settings(job: Job<'_>, group: &str, found: &mut Found) -> Result<()> {
+async fn settings(job: Job<'_>, group: &str, found: &mut Findings) -> Result<()> {
     let theirs = match job.run.source.client.settings(Client::GROUP, &[group.to_owned()]).await {
         Err(SourceError::Unsupported { .. }) => return Ok(()),
         all => all?.remove(group).transpose()?.unwrap_or_default(),
@@ -149,7 +161,7 @@ async fn settings(job: Job<'_>, group: &str, found: &mut Found) -> Result<()> {
             continue;
         };
         let what = printable(&format!(
-            "`{}` of group `{group}` is `{value}` at the source, and `{}` here",
+            "`{}` of share group `{group}` is `{value}` at the source, and `{}` here",
             own.name, own.value
         ));
         let is_wanted = has_target || !own.name.starts_with("errors.deadletterqueue.");
@@ -163,7 +175,7 @@ async fn settings(job: Job<'_>, group: &str, found: &mut Found) -> Result<()> {
     Ok(())
 }
 
-impl Seen {
+impl PositionHistory {
     fn judge(
         &mut self,
         key: (String, LogId),
@@ -202,7 +214,7 @@ mod tests {
     fn a_copy_may_lag_behind_a_moving_group_but_must_equal_a_resting_one() {
         let judged = |first: i64, now: i64, own: i64, metadata: &str| {
             let key = ("g".to_owned(), LogId { generation: Generation(1), partition: Partition(0) });
-            let mut seen = Seen::default();
+            let mut seen = PositionHistory::default();
             assert!(seen.judge(key.clone(), &(first, String::new()), None, "").is_some());
             seen.judge(key, &(now, String::new()), Some((own, metadata.to_owned())), "")
         };

@@ -1,11 +1,17 @@
-//! Checks that each key of a compacted log has the same last value on both sides.
+//! Checks that each key of a compacted log has the same last value in the source and in the copy.
 //!
-//! 1. The walk collects suspects: keys whose latest record only one side has. Usually none is left at the end.
-//! 2. If some are, both sides are read again for the last value of these keys. A tombstone equals no record.
-//! 3. A newer record behind the compared range explains each difference of its key. So this reading goes on to the
-//!    current ends.
+//! The two sides compact at different times. So a record that only one side has may be harmless, or may show
+//! a lost record or tombstone. The keys of a whole log may not fit into memory, so only doubtful keys are
+//! kept:
 //!
-//! If the suspects do not fit into memory, those with the highest hashes are left to another walk.
+//! 1. The pass over the batches collects *suspects*: keys whose latest record only one side has. Usually no
+//!    suspect is left at the end.
+//! 2. If suspects are left, both sides are read again for the last values of these keys. A tombstone counts
+//!    as no record.
+//! 3. A newer record after the compared range explains each difference of its key. So the second reading goes
+//!    on to the current log ends.
+//!
+//! If the suspects do not fit into memory, the suspects with the highest hashes are left to another pass.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -1,7 +1,8 @@
-//! Compares what the mirror does not copy, but what protects the records: rules that only this cluster has, encryption, and
-//! revoked certificates.
+//! Checks for `mirror verify` that the copied records are as well protected here as at the source.
 //!
-//! No round of the sync removes such a difference, so `verify` does not wait for one.
+//! It compares what the mirror does not copy: permission rules that only this cluster has, encryption, and
+//! revoked certificates. The mirror never removes such a difference by itself. So `verify` reports it at once,
+//! and does not wait for it to disappear as for other differences.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +11,12 @@ use tidelog_state::machine::Catalogue;
 
 use super::acls::Copies;
 use crate::jobs::sides::not_ready;
-use crate::jobs::{Found, Job, JobError, Result};
+use crate::jobs::{Findings, Job, JobError, Result};
 use crate::protection;
 use crate::source::SourceError;
 use crate::sync::rules::is_tidelog;
 
-pub(super) async fn compare(job: Job<'_>, found: &mut Found) -> Result<()> {
+pub(super) async fn compare(job: Job<'_>, found: &mut Findings) -> Result<()> {
     let mirror = job.mirror()?;
     if is_tidelog(&mirror.cluster_id) {
         match protection::missing(&job.run.source.client, &job.mirrors.catalogue()).await? {
@@ -56,7 +57,7 @@ async fn plain_copies(job: Job<'_>) -> Result<Vec<String>> {
     Ok(plain.into_iter().map(|channel| remark(channel.name)).collect())
 }
 
-async fn surplus(job: Job<'_>, found: &mut Found) -> Result<()> {
+async fn surplus(job: Job<'_>, found: &mut Findings) -> Result<()> {
     let Some(acls) = job.run.source.client.acls().await? else { return Ok(()) };
     let groups = groups_of_source(job).await?;
     let catalogue = job.mirrors.catalogue();

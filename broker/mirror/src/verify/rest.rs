@@ -1,7 +1,10 @@
-//! Compares topics, settings, groups, ACLs and protection.
+//! Compares everything but records for `mirror verify`: topics, settings, the offsets of consumer groups and
+//! share groups, ACLs, and *protection*: encryption, revoked certificates and rules that only this cluster has.
 //!
-//! The sync copies them every few seconds. So a difference counts only if it outlasts several of its rounds. A promoted
-//! channel has settings and commits of its own, and is left out.
+//! The mirror copies changes only every 5 s, so a fresh difference is normal. A difference counts only if it
+//! lasts for 20 s. It counts at once if the mirror is paused, or if it is a difference in protection, which the
+//! mirror never copies. A *promoted* channel, which has become writable, has settings and commits of its own,
+//! and is left out.
 
 use std::time::Duration;
 
@@ -13,7 +16,7 @@ use tidelog_wire::lengths::wide;
 
 use super::{acls, groups, protection};
 use crate::jobs::sides::PATIENCE;
-use crate::jobs::{Found, Job, JobError, Result};
+use crate::jobs::{Findings, Job, JobError, Result};
 use crate::source::{Client, SourceError, printable};
 use crate::sync::rules::is_tidelog;
 
@@ -24,7 +27,7 @@ const OWN_SETTINGS: [Setting; 3] =
 enum Subject {
     Topics,
     Settings,
-    Groups(groups::Seen),
+    Groups(groups::PositionHistory),
     Acls,
     Protection,
 }
@@ -33,7 +36,7 @@ pub(crate) async fn rest(job: Job<'_>) -> Vec<MirrorCheck> {
     let spec = job.mirror().map(|mirror| mirror.spec).unwrap_or_default();
     let mut checks = vec![check(job, "topics", Subject::Topics), check(job, "settings", Subject::Settings)];
     if !spec.groups.is_empty() {
-        checks.push(check(job, "groups", Subject::Groups(groups::Seen::default())));
+        checks.push(check(job, "groups", Subject::Groups(groups::PositionHistory::default())));
     }
     if spec.acls {
         checks.push(check(job, "acls", Subject::Acls));
@@ -50,7 +53,7 @@ async fn check(job: Job<'_>, name: &'static str, mut subject: Subject) -> Mirror
     let effects = job.mirrors.effects();
     let mut deadline = None;
     loop {
-        let mut found = Found::default();
+        let mut found = Findings::default();
         let began = effects.now();
         let mut may_pass = job.mirror().is_ok_and(|mirror| mirror.state == MirrorState::Following);
         match look(job, &mut subject, &mut found).boxed().await {
@@ -77,7 +80,7 @@ async fn check(job: Job<'_>, name: &'static str, mut subject: Subject) -> Mirror
     }
 }
 
-async fn look(job: Job<'_>, subject: &mut Subject, found: &mut Found) -> Result<()> {
+async fn look(job: Job<'_>, subject: &mut Subject, found: &mut Findings) -> Result<()> {
     job.mirrors.current_catalogue().await?;
     if job.mirror()?.state == MirrorState::Promoted {
         found.remarks.push("not compared: since the promotion, each cluster has its own".to_owned());
@@ -93,7 +96,7 @@ async fn look(job: Job<'_>, subject: &mut Subject, found: &mut Found) -> Result<
 }
 
 /// The job of each log checks that the source still has its partition.
-async fn topics(job: Job<'_>, found: &mut Found) -> Result<()> {
+async fn topics(job: Job<'_>, found: &mut Findings) -> Result<()> {
     let metadata = job.run.source.client.metadata(None).await?;
     let mirror = job.mirror()?;
     let catalogue = job.mirrors.catalogue();
@@ -122,7 +125,7 @@ async fn topics(job: Job<'_>, found: &mut Found) -> Result<()> {
     Ok(())
 }
 
-async fn settings(job: Job<'_>, found: &mut Found) -> Result<()> {
+async fn settings(job: Job<'_>, found: &mut Findings) -> Result<()> {
     let names = Vec::from_iter(
         job.mirrors.catalogue().mirrored(&job.run.name).map(|(channel, _)| channel.name.clone()),
     );

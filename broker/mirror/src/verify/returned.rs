@@ -1,7 +1,13 @@
-//! Checks that the source's records behind the promotion point have come from this cluster.
+//! A *promotion* makes a mirror's copies writable, and the clients move here from the source cluster. For
+//! `mirror verify`, this module checks that all records which the source has got since then have come from this
+//! cluster.
 //!
-//! `copy-tail` and a mirror in the other direction keep the order of records. They may leave some out, and only the mirror
-//! keeps offsets. So each record there must equal a later one here than the record before it did.
+//! Any other record means that a producer has still written to the old source. But records may also return there,
+//! through the command `mirror copy-tail` or through a mirror in the other direction. Both keep the order of
+//! records, and may leave some records out. Only the mirror keeps offsets.
+//!
+//! So after the last copied record, the source's records must be a subsequence of this cluster's records. For
+//! example, if this cluster has A, B, C, the source may have A, C, but not C, A.
 
 use tidelog_broker::Isolation;
 use tidelog_wire::records::Record;

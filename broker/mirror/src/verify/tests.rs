@@ -6,7 +6,7 @@ use tidelog_messages::kafka::{AbortedTransaction, Batches, PartitionData};
 use tidelog_messages::protocol::{JobOutcome, JobProgress, MirrorJob, MirrorRequest, MirrorWork, Request};
 use tidelog_wire::batch::{AnyBatch, BatchHeader, BatchLimits, Codec};
 use tidelog_wire::ids::{LeaderEpoch, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, retain};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, retain};
 
 use super::*;
 use crate::copier::tests::recordings::{PARTITIONS, replay_all};
@@ -97,7 +97,7 @@ fn put(log: &mut Log, base: u64, records: &str) {
     for record in records.split(' ') {
         let (key, value) =
             record.split_once('=').map_or((record, None), |(key, value)| (key, Some(value.as_bytes())));
-        assert_eq!(builder.push(TimestampMs(0), Some(key.as_bytes()), value, &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(TimestampMs(0), Some(key.as_bytes()), value, &[]), Ok(PushOutcome::Taken));
     }
 
     let end = base.cast_signed() + i64::from(builder.count());

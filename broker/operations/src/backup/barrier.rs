@@ -1,14 +1,20 @@
-//! Makes the barrier of a backup, which finds a consistent point of all data groups.
+//! The *barrier* of a backup finds a consistent point of all raft groups that have logs.
 //!
-//! All groups finish each step before any begins the next:
-//! 1. They hold commits back.
-//! 2. They copy their state. A restore takes the positions of readers from this copy: cursors, offsets and queues.
-//! 3. They copy it again. A restore takes the logs from this copy.
+//! If each raft group saved its state at a time of its own, a backup could have only a part of a transaction.
+//! It could also have a consumer's offset without the results that the consumer had written before. So all
+//! raft groups finish each of these steps before any raft group begins the next step:
+//!
+//! 1. They delay all commits of transactions. This is the *hold*.
+//! 2. They copy their state. A restore takes the positions of readers from this copy: cursors, offsets of
+//!    consumer groups, and queues of share groups.
+//! 3. They copy their state again. A restore takes the logs from this copy.
 //! 4. They let commits continue.
 //!
-//! A reader moves its position only after its results are acknowledged. So the second copies have the results of every
-//! position in the first ones, however late a request arrives. The barrier counts only if every hold has lasted from before
-//! the first copy until after the last one. So no transaction commits between its offsets and its records.
+//! A reader moves its position only after its results are acknowledged. So the second copies have the results
+//! for every position in the first copies, however late a request arrives.
+//!
+//! The barrier counts only if every hold has lasted from before the first copy until after the last copy. So
+//! no transaction commits between the copy of its offsets and the copy of its records.
 //!
 //! Not here: what a hold does (`tidelog_broker`), and saving the copies.
 
@@ -25,10 +31,10 @@ use crate::client::{AdminClient, is_transient};
 use crate::concurrently::each;
 use crate::error::{OperationError, Result};
 
-/// The answer of a group to a step. If it has copied its state, the last entry of that copy.
-type Noted = Result<Option<(Term, RaftIndex)>, RequestError>;
+/// The answer of a raft group to a step. If it has copied its state, the last entry of that copy.
+type StepResult = Result<Option<(Term, RaftIndex)>, RequestError>;
 
-/// Whether every node supports transactions. Until then there are none, and no group can apply a hold.
+/// Whether every node supports transactions. Until then there are none, and no raft group can apply a hold.
 pub(super) async fn is_needed(client: &AdminClient) -> Result<bool> {
     let nodes = client.call(typed::cluster()).await?.nodes;
     Ok(nodes
@@ -72,7 +78,7 @@ pub(super) async fn make(
     take_steps(client.executor.as_ref(), &ask, tokens, groups).await
 }
 
-async fn take_steps<F: Future<Output = Noted>>(
+async fn take_steps<F: Future<Output = StepResult>>(
     executor: &dyn Executor,
     ask: &impl Fn(u64, GroupId, BarrierStep) -> F,
     tokens: &Barrier<u64>,
@@ -101,8 +107,8 @@ async fn take_steps<F: Future<Output = Noted>>(
     Ok(noted)
 }
 
-/// Takes a step in all groups, also if some fail.
-async fn in_all<F: Future<Output = Noted>>(
+/// Takes a step in all raft groups, also if some fail.
+async fn in_all<F: Future<Output = StepResult>>(
     ask: &impl Fn(u64, GroupId, BarrierStep) -> F,
     token: u64,
     groups: &[GroupId],
@@ -114,7 +120,7 @@ async fn in_all<F: Future<Output = Noted>>(
     };
     let mut entries = Entries::new();
     for (group, answer) in each(groups.iter().copied(), GROUPS_AT_ONCE, take).await? {
-        let noted = answer.map_err(|error| format!("group {group}: {error}"))?;
+        let noted = answer.map_err(|error| format!("raft group {group}: {error}"))?;
         entries.extend(noted.map(|(term, index)| (group, term, index)));
     }
     Ok(entries)
@@ -135,7 +141,7 @@ mod tests {
         // Each group applies one entry in a millisecond.
         let ask = |_: u64, group: GroupId, _: BarrierStep| async move {
             tokio::time::sleep(Duration::from_millis(if group == GroupId(2) { 30 } else { 1 })).await;
-            Noted::Ok(Some((Term(1), RaftIndex(begun.elapsed().as_millis().try_into().unwrap()))))
+            StepResult::Ok(Some((Term(1), RaftIndex(begun.elapsed().as_millis().try_into().unwrap()))))
         };
         let executor = TokioExecutor::current();
         let tokens = Barrier { positions: 1, ends: 2 };

@@ -1,13 +1,15 @@
-//! Lists the backups in an archive, the bytes that they hold, and which of their records are missing.
+//! Lists the backups in an archive, so that an operator sees what each backup holds, and whether it lacks
+//! records.
 //!
-//! It compares the manifests of backups and segments with the names and lengths in the store. It reads no piece,
-//! so it does not see changed bytes. It chooses the segments of a backup as a restore does.
+//! Downloading all segments would take too long. So the listing only compares the manifests of backups and
+//! segments with the names and lengths of the objects in the store. It does not notice changed bytes in a
+//! segment. It chooses the segments of a backup as a restore does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use tidelog_archive::{
-    Absent, Archive, ArchivedSegment, Backup, BackupLog, ListedKeys, StoredCheckpoint, StoredLog,
+    Archive, ArchivedSegment, Backup, BackupLog, ListedKeys, MissingOffsets, StoredCheckpoint, StoredLog,
     history_up_to,
 };
 use tidelog_engine::replica::EntryId;
@@ -24,7 +26,7 @@ const MANIFESTS_AT_ONCE: usize = 32;
 /// The backups of one cluster.
 #[derive(Debug, Serialize)]
 #[expect(missing_docs, reason = "the names explain the other fields")]
-pub struct Listed {
+pub struct BackupList {
     pub cluster: String,
     /// The oldest first.
     pub backups: Vec<ListedBackup>,
@@ -42,13 +44,13 @@ pub struct ListedBackup {
     pub created: String,
     /// `None`: never.
     pub expires: Option<String>,
-    /// Of its segments, which the logs and other backups may share.
+    /// The bytes of its segments, which the logs and other backups may share.
     pub bytes: u64,
-    /// Of those that the nodes remove if only this backup is deleted.
+    /// The bytes of the segments that the nodes remove if only this backup is deleted.
     pub exclusive_bytes: u64,
     /// Whether it has only some channels.
     pub partial: bool,
-    /// Groups whose checkpoint is gone.
+    /// Raft groups whose checkpoint is gone.
     pub missing_checkpoints: usize,
     /// Keys of its channels that have no file. A restore may then need the master key of the backup's time.
     pub missing_keys: usize,
@@ -133,7 +135,7 @@ impl Store {
             let segments =
                 state.history(&self.archive, stored.segments.clone(), *start, Some(*segment_end)).await?;
             let present = segments.into_iter().filter(|segment| self.whole.contains_key(segment));
-            let Absent { removed, lost } =
+            let MissingOffsets { removed, lost } =
                 stored.absent(*start..*end, present.map(|segment| segment.base..segment.end));
             partitions.push(ListedPartition {
                 channel: channel.clone(),
@@ -178,7 +180,7 @@ impl Store {
 ///
 /// # Errors
 /// The store does not answer, or a checkpoint is of a later release.
-pub async fn list(archive: &Archive, time_text: fn(TimestampMs) -> String) -> Result<Listed> {
+pub async fn list(archive: &Archive, time_text: fn(TimestampMs) -> String) -> Result<BackupList> {
     let mut found = Vec::new();
     let mut unfinished = Vec::new();
     let mut damaged = Vec::new();
@@ -222,5 +224,5 @@ pub async fn list(archive: &Archive, time_text: fn(TimestampMs) -> String) -> Re
             partitions: store.partitions(&backup).await?,
         });
     }
-    Ok(Listed { cluster: archive.id().to_string(), backups, unfinished, damaged })
+    Ok(BackupList { cluster: archive.id().to_string(), backups, unfinished, damaged })
 }

@@ -1,19 +1,26 @@
-//! Takes the backups of a schedule, and notices a missed one.
+//! Takes backups on a schedule, and reports a missed backup.
 //!
-//! Each node runs this task, and only the leader of the meta group acts. The name of a backup follows from the time at which it
-//! is due, so the store says whether it exists:
-//! 1. If the store lacks the last backup that was due, and any later one, the leader takes it, also hours later. It takes no
-//!    older one.
-//! 2. It repeats a failed attempt after a growing pause.
-//! 3. It keeps the catalogue informed. Its successor continues from there, also if the store is down.
+//! The schedule must survive restarts and failovers without taking a backup twice. So the name of a backup
+//! follows from the time at which it is due, and the store shows whether it exists. Each node runs this task,
+//! but only the leader of the meta group acts. That raft group replicates the *catalogue*, the metadata of the
+//! cluster.
 //!
-//! Each node reports the backup as missed once the cluster has waited for a whole interval, or for [`GRACE_TICKS`] if an attempt
-//! has failed. Only the time of waiting counts, so a new schedule misses nothing in the past. Below apply version 3, the catalogue
-//! knows nothing, and only the leader reports.
+//! 1. If the store has neither the last backup that was due nor a later backup, the leader takes the due
+//!    backup, even hours late. It does not make up for older backups.
+//! 2. The leader retries a failed attempt after a growing pause.
+//! 3. The leader stores its progress in the catalogue. The next leader continues from there, even if the
+//!    store is down.
 //!
-//! A node that loses the leadership finishes its attempt. If its successor takes the same backup, only one of them completes it.
+//! Each node reports the backup as missed once the cluster has waited for a whole interval, or for
+//! [`GRACE_TICKS`] if an attempt has failed. Only the time of waiting counts, so a new schedule has not missed
+//! any backup of the past. Until all nodes support version 3 of the replicated rules (the apply version), the
+//! catalogue stores no progress, and only the leader reports.
 //!
-//! Not here: the steps of a backup (`super`), and the deletion of expired ones (`tidelog_node::maintenance`).
+//! A node that loses the leadership finishes its attempt. If the next leader takes the same backup, only one
+//! of the two nodes completes it.
+//!
+//! Not here: the steps of a backup (`super`), and the deletion of expired backups
+//! (`tidelog_node::maintenance`).
 
 use std::time::Duration;
 
@@ -38,7 +45,8 @@ pub const PREFIX: &str = "scheduled-";
 const TICK: Duration = Duration::from_secs(5);
 /// Ticks are shorter if an interval would have fewer of them. Only the simulator has such intervals.
 const INTERVAL_TICKS_MIN: u32 = 24;
-/// A listing that has the backup counts for this time. Somebody may delete the backup.
+/// How long the leader trusts a listing of the store that has the backup. It then lists again, because somebody
+/// may have deleted the backup.
 const LISTING_TICKS: u32 = 12;
 /// An attempt fails after this time without progress.
 const TIMEOUT_TICKS: u32 = 60;
@@ -91,7 +99,7 @@ struct Attempts {
     listing: Option<BoxFuture<'static, Option<Vec<BackupName>>>>,
     /// When the next attempt may begin, by the same clock.
     next: Duration,
-    /// The pause before it. 0 unless the last one has failed.
+    /// The pause before the next attempt. 0 unless the last attempt has failed.
     pause_ticks: u32,
 }
 

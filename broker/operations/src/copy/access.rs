@@ -1,15 +1,18 @@
-//! Users, permissions, quotas and revoked certificates in a restore.
+//! Restores users, permissions, quotas and revoked certificates.
 //!
-//! Users get the keys that they had, so their passwords work. A user that exists keeps the password, because
-//! somebody may have changed it since the backup. Rules add to the existing ones.
+//! A restore must not give anybody access by accident, not even if it fails halfway, and must not undo later
+//! changes unless the operator asks for that. So these rules hold:
 //!
-//! Revocations come first. The new cluster may trust the same authorities, and no revoked certificate may get its
-//! permissions back. Denials follow. If one fails, no allowance is restored, and no user: an existing rule may cover those.
-//!
-//! A rate of a quota that exists stays, as a password does. Quotas come after the records, because they also hold for
-//! the client that copies those.
-//!
-//! What somebody has removed since an earlier restore stays removed. The cluster decides that, and the result names it.
+//! - Revocations come first. The new cluster may trust the same authorities, and no revoked certificate may
+//!   get its permissions back.
+//! - Denials come next. If a denial fails, no allowance is restored. No user is restored either, because an
+//!   existing rule may cover that user. Restored rules add to the existing rules.
+//! - Users get the password keys that they had, so their passwords work. An existing user keeps the current
+//!   password, because somebody may have changed it since the backup.
+//! - An existing rate of a quota stays too. Quotas come after the records, because they would also limit the
+//!   client that copies the records.
+//! - An item that somebody has removed since an earlier restore stays removed, unless the operator sets
+//!   `undo_removals`. The cluster remembers such removals, and the result names each item that stays removed.
 //!
 //! Not here: why all salts of a cluster must belong together (`tidelog_tls::scram`).
 
@@ -35,7 +38,8 @@ pub struct RestoredAccess {
     pub quotas: usize,
     /// Each revocation, user, rule and quota that the cluster refused, with the reason.
     pub failed_access: Vec<String>,
-    /// Each one that somebody has removed since an earlier restore, as a whole or in part.
+    /// Each revocation, user, rule and quota that somebody has removed since an earlier restore, as a whole or
+    /// in part.
     pub removed_access: Vec<String>,
 }
 

@@ -1,4 +1,7 @@
-//! Changes of channels and groups that a copy repeats if their answer is lost.
+//! Sends the requests that configure channels and share groups for an import or a restore.
+//!
+//! A lost answer must not end a long copy. These changes have no further effect the second time, so they are
+//! retried.
 
 use std::time::Duration;
 

@@ -1,4 +1,9 @@
-//! The channel around the copied logs, and its settings.
+//! Creates the channel for an import or a restore, with the settings of its source.
+//!
+//! The defaults of this cluster may differ, and could remove records that the source kept. So the copy gets the
+//! source's effective retention settings as its own, unless the defaults here are equal. The channel may also
+//! exist already, for example from an interrupted command. Then a restore compares the channel's settings with
+//! the source's settings. It corrects them if the channel is empty, and otherwise reports the differences.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +20,7 @@ use super::changes::{PAUSE, TRIES_MAX, configure};
 use crate::client::AdminClient;
 use crate::error::{OperationError, Result};
 
-/// The setting of a channel that waits for its share groups.
+/// Turns `retention.finished` off, so that a channel keeps its records until its share groups are copied.
 pub(super) const HELD: (&str, &str) = (Setting::RetentionFinished.name(), "false");
 
 const READ_ONLY: &str = Setting::ReadOnly.name();
@@ -40,7 +45,8 @@ pub(crate) struct Template {
     settings: Vec<(String, String)>,
     /// The values of [`REMOVING`] that the source had from defaults. The copy gets them as its own.
     inherited: Vec<(String, String)>,
-    /// Those of them that the defaults of this cluster have, too. An earlier attempt may have given them to the copy.
+    /// The inherited values that the defaults of this cluster have, too. An earlier attempt may have given them
+    /// to the copy.
     redundant: Vec<(String, String)>,
     has_delays: bool,
     /// Whether it has [`HELD`] until its share groups are back.
@@ -174,7 +180,7 @@ impl Template {
 }
 
 /// The channel that gets the copies.
-pub(crate) struct Created {
+pub(crate) struct TargetChannel {
     pub(crate) generation: Generation,
     /// Whether this command has created it.
     pub(crate) is_new: bool,
@@ -204,7 +210,7 @@ pub(crate) async fn create(
     client: &AdminClient,
     template: &Template,
     begins: Vec<(Offset, Chain)>,
-) -> Result<Created> {
+) -> Result<TargetChannel> {
     let mut tries = 0;
     loop {
         let known = client.call(typed::metadata(Some(vec![template.name.clone()]))).await?;
@@ -224,7 +230,7 @@ pub(crate) async fn create(
             {
                 return Err(OperationError::WithoutDelays { channel: template.name.clone() });
             }
-            return Ok(Created { generation: channel.generation, is_new: false });
+            return Ok(TargetChannel { generation: channel.generation, is_new: false });
         }
 
         let nodes = u32::try_from(known.nodes.len()).unwrap_or(u32::MAX);
@@ -248,7 +254,7 @@ pub(crate) async fn create(
         let options = ChannelOptions { start: ChannelStart::Restored(begins.clone()), settings };
         let answer = client.call(typed::create_channel(new, options)).await;
         match answer.and_then(|created| Ok(created?.generation)) {
-            Ok(generation) => return Ok(Created { generation, is_new: true }),
+            Ok(generation) => return Ok(TargetChannel { generation, is_new: true }),
             Err(error) if tries < TRIES_MAX && may_exist(&error) => {
                 client.sleep(PAUSE).await;
             }

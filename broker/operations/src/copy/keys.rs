@@ -1,10 +1,15 @@
-//! Copies into a cluster that encrypts. The tool has no master key: it passes wrapped keys on, and the nodes open them.
+//! Copies batches into a cluster that encrypts, although the command has no master key.
 //!
-//! - An **encrypted** batch keeps its bytes and its chain. The channel adopts the keys of its source first, but only after the
-//!   chain has shown that the log is a copy. So a channel that is in the way never keeps the keys of an erased one alive.
-//! - The leader encrypts a **plain** batch. The chain of the source would let a thief of the disk test guesses of the
-//!   records. So from this batch on, the log stores a keyed hash of that chain. It proves equal records as well, whichever
-//!   key has encrypted them, and also after their compaction.
+//! Each channel has keys of its own, which are stored only *wrapped*: encrypted with a master key of the nodes.
+//! The command only passes wrapped channel keys on, and the nodes unwrap them.
+//!
+//! - An **encrypted** batch keeps its bytes and its *chain*, the running hash of the log's history. The channel
+//!   first adopts the keys of its source, but only after the chain has shown that the log is a copy. Otherwise
+//!   an unrelated channel of the same name could keep the keys of a deleted channel, whose records should be
+//!   unreadable for good.
+//! - The leader encrypts a **plain** batch. With the chain of the source, a thief of the disk could test
+//!   guesses of the records. So from this batch on, the log stores a keyed hash of that chain. The keyed hash
+//!   still proves that records are equal, whichever key has encrypted them, and also after their compaction.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,7 +74,8 @@ impl SourceKeys {
     }
 }
 
-/// The master keys that open what is `wrapped` and not `usable`. A key may have several. The last one of them counts.
+/// The master keys that open what is `wrapped` and not `usable`. A channel key may be wrapped by several master
+/// keys. The last of them counts.
 fn needed_masters(wrapped: &[WrappedKey], usable: &[WrappedKey]) -> Vec<MasterKeyId> {
     let mut seen: BTreeSet<_> = usable.iter().map(|key| key.id).collect();
     let needed: BTreeSet<_> =
@@ -103,7 +109,12 @@ impl Target {
                 .await?;
             if is_keyed && keyed.last() != Some(&before) {
                 let why = format!("its chain {} is not that of a copy", chain_text(before));
-                return Err(OperationError::SourceMismatch { log: self.log, offset: first.base, why });
+                return Err(OperationError::SourceMismatch {
+                    channel: self.channel.clone(),
+                    log: self.log,
+                    offset: first.base,
+                    why,
+                });
             }
 
             for (step, chain) in prepared.iter_mut().zip(keyed) {

@@ -1,9 +1,13 @@
-//! Joins queues and their dead-letter channels if one command copies only one of them.
+//! Reconnects queues with their dead letters if a command copies only the queue's channel, or only the
+//! dead-letter channel.
 //!
-//! A queue names each letter by log and offset, and a copy is another log. Only a chain proves that a log is a copy. Headers
-//! prove nothing, because each writer of the channel can set them.
+//! A *queue* is the state of a share group for one log. If the share group gives a record up, it writes a
+//! *letter* about that record to its dead-letter channel. The queue names each letter by its log and offset in
+//! that channel. A copy of that channel has other logs, so the queue must be pointed to them. Only an equal
+//! chain (the running hash of a log's history) proves that a log is a copy. Record headers prove nothing,
+//! because each writer of the channel can set them.
 //!
-//! Not here: the letters of a queue that the command copies (`super::saved_queue`).
+//! Not here: the dead letters of a queue that the command copies (`super::saved_queue`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +19,11 @@ use tidelog_wire::ids::{Generation, LogId, Offset};
 
 use super::changes::repeated;
 use super::saved_queue::Letters;
-use super::target::{Copied, Copies, Target};
+use super::target::{CopiedLog, Copies, Target};
 use super::{History, SourceKeys};
 use crate::client::AdminClient;
 
-/// Copies that fit into one request. Letters in further ones are reported as missing.
+/// Copies that fit into one request. Letters in further copies are reported as missing.
 const COPIES_MAX: usize = 1_024;
 
 /// The `copies`, and the logs with letters of their `saved` queues that an earlier command has copied.
@@ -42,7 +46,7 @@ pub(super) async fn with_earlier_copies(
 }
 
 /// The partition with the name and number of `source`, if it has all its records.
-async fn earlier_copy(client: &AdminClient, source: &BackupLog) -> Option<Copied> {
+async fn earlier_copy(client: &AdminClient, source: &BackupLog) -> Option<CopiedLog> {
     let BackupLog { start, end, chain, .. } = *source;
     let log = client.log(&source.channel, source.log.partition).await.ok()?;
     let keys = SourceKeys::new(&[], client.call(typed::master_keys()).await.ok()?.as_ref()).ok()?;
@@ -52,7 +56,7 @@ async fn earlier_copy(client: &AdminClient, source: &BackupLog) -> Option<Copied
 
     let first =
         client.call_leader(&source.channel, log, typed::offset_at(log, OffsetSpec::Earliest)).await.ok()?;
-    (first <= start).then_some(Copied {
+    (first <= start).then_some(CopiedLog {
         channel: target.channel,
         log,
         offsets: start..end,
@@ -82,7 +86,7 @@ pub(super) fn copies_by_group(
         by_group.extend(logs.map(|logs| (name.to_owned(), logs.clone())));
     }
 
-    // A group may have had another dead-letter channel before.
+    // A share group may have had another dead-letter channel before.
     for (key, queue) in saved {
         let Some((name, _)) = source.share_groups().owner(key.queue) else { continue };
         for log in queue.copies().map(|(_, (log, _))| log).filter(is_replaced) {
@@ -99,8 +103,9 @@ pub(super) fn copies_by_group(
     by_group.into_iter().map(|(name, logs)| (name, copies_of(logs))).collect()
 }
 
-/// Those of the `held` copies whose letters `retention.finished` could remove. The nodes spare only a channel that a group with
-/// queues names, and a copy may have another name or come before its group. In doubt, a copy is among them.
+/// Those of the `held` copies whose letters `retention.finished` could remove. The nodes spare only a channel
+/// that a share group with queues names, and a copy may have another name or come before its group. In doubt,
+/// a copy is among them.
 pub(super) async fn unprotected(
     client: &AdminClient,
     source: &Catalogue,

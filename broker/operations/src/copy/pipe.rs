@@ -1,4 +1,6 @@
-//! Takes batches from the thread that reads a file to the task that copies them. The thread blocks while the pipe is full.
+//! A bounded pipe from the thread that reads a file to the async task that sends its batches to the cluster.
+//!
+//! The thread blocks while the pipe is full, so a fast disk cannot fill the memory.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -9,7 +11,7 @@ use futures_util::task::AtomicWaker;
 
 use super::{Step, WINDOW};
 
-/// The end of the thread.
+/// The thread's end of the pipe.
 pub(crate) struct Sender {
     steps: SyncSender<Step>,
     /// Dropped after `steps`, so the woken task sees that the pipe is closed.
@@ -18,7 +20,7 @@ pub(crate) struct Sender {
 
 struct WakeOnDrop(Arc<AtomicWaker>);
 
-/// The end of the task.
+/// The task's end of the pipe.
 pub(crate) struct Receiver {
     steps: mpsc::Receiver<Step>,
     waker: Arc<AtomicWaker>,

@@ -1,4 +1,8 @@
-//! The readers of the copied logs: cursors, consumer groups and share groups.
+//! Sets the positions of readers in copied logs, so that cursors, consumer groups and share groups continue
+//! where they were.
+//!
+//! A cursor or commit is set at most to the end of the copy. A cursor or commit that exists already stays,
+//! because a client may have moved it. So a repeated command sets only the missing positions.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +15,13 @@ use tidelog_state::logs::Marks;
 use tidelog_state::machine::Catalogue;
 
 use super::queues::{CopiedQueues, Scope, set_queues};
-use super::target::{Copied, Copies};
+use super::target::{CopiedLog, Copies};
 use crate::client::AdminClient;
 use crate::error::Result;
 
 /// The cursors and groups that were set.
 #[derive(Debug, Default, Serialize)]
-pub struct Positioned {
+pub struct CopiedPositions {
     /// Cursors that did not exist before.
     pub cursors: usize,
     /// Consumer groups that have a commit now for each copied log for which the source had one.
@@ -39,13 +43,13 @@ pub(crate) async fn set_positions(
     logs: &Copies,
     backed_up: &[BackupLog],
     scope: Scope,
-) -> Result<Positioned> {
-    let mut set = Positioned::default();
+) -> Result<CopiedPositions> {
+    let mut set = CopiedPositions::default();
     for positions in positions {
         for (log, Marks { cursors, .. }) in
             positions.marks.iter().filter(|(_, marks)| !marks.cursors.is_empty())
         {
-            let Some(Copied { channel, log: here, offsets, .. }) = logs.get(log) else { continue };
+            let Some(CopiedLog { channel, log: here, offsets, .. }) = logs.get(log) else { continue };
             let known = client.call_leader(channel, *here, typed::cursors(*here, None)).await?;
             for (name, offset) in
                 cursors.iter().filter(|(name, _)| !known.iter().any(|known| known.name == **name))
@@ -99,7 +103,7 @@ fn commits_of(group: &ConsumerGroup, catalogue: Option<&Catalogue>, logs: &Copie
             CommittedLog::Current | CommittedLog::Deleted | CommittedLog::Forgotten => None,
         });
         for (log, offset) in continued.into_iter().chain([(*log, position.unwrap_or_default())]) {
-            let Some(Copied { log: here, offsets, .. }) = logs.get(&log) else { continue };
+            let Some(CopiedLog { log: here, offsets, .. }) = logs.get(&log) else { continue };
             // A negative number is no position in a log, so it stays as it is.
             let CommittedOffset(offset) =
                 position.map_or(committed.offset, |_| offset.min(offsets.end).into());

@@ -1,25 +1,33 @@
-//! Copies share groups: their settings, their subscriptions, and the whole state of each queue.
+//! Copies share groups for an import or a restore: their settings, their subscriptions, and the whole state
+//! of each queue.
 //!
-//! 1. A channel with queues is created with `retention.finished` off. Otherwise one group could remove the records of
-//!    another one that is not back yet.
-//! 2. After the records, each group gets its settings, and subscribes at its first unfinished offsets. So a worker that
-//!    comes too early skips nothing. A group or a subscription that exists stays as it is.
-//! 3. Each queue gets its saved state, unless a worker or an operator has used it. So the command can be repeated. A used
-//!    queue that is ahead of its source is a failure, because it may have skipped records. So is one that lacks dead letters.
-//! 4. The queues that were here before get the places of their letters in the copied dead-letter channels.
-//! 5. Once all groups of a channel are back, it gets the `retention.finished` of its source. A channel with letters also
-//!    waits for a group that has it as its dead-letter channel.
+//! A *queue* is the state of a share group for one log, and a *job* is a record in a queue. A *dead letter* is
+//! the notice of a job that was given up. No unfinished job may be skipped or removed, even if workers start
+//! early or the command is interrupted. So the steps have this order:
 //!
-//! The checkpoints of the raft groups are of different moments. In doubt, a queue begins earlier:
+//! 1. A channel with queues is created with `retention.finished` off. That setting removes the records that all
+//!    share groups have finished. It would remove the jobs of a share group that is not copied yet.
+//! 2. After the records, each share group gets its settings, and subscribes at its first unfinished offsets.
+//!    So a worker that comes too early skips nothing. An existing share group or subscription stays as it is.
+//! 3. Each queue gets its saved state, unless a worker or an operator has used the queue. So the command can
+//!    be repeated. A used queue that is ahead of its source is a failure, because it may have skipped
+//!    records. So is a used queue that lacks dead letters.
+//! 4. The queues that were here before learn where their dead letters are in the copied dead-letter channels.
+//! 5. Once all share groups of a channel are copied, the channel gets the `retention.finished` of its source. A
+//!    channel with dead letters gets that setting only once a share group names it as its dead-letter channel,
+//!    because only then do the nodes spare the letters.
 //!
-//! | the source has | the queue begins |
+//! The checkpoints of the raft groups are from different moments, so the saved list of subscriptions (in the
+//! catalogue) and a saved queue may disagree. In doubt, a queue begins earlier:
+//!
+//! | the source has | the copy has |
 //! |---|---|
-//! | a subscription, active or not, and no queue for a log | at the first record |
-//! | a queue of a deleted subscription | nowhere. The others hold the records that it has skipped |
-//! | a queue of a subscription that is newer than the catalogue | nowhere. That is a failure |
+//! | a subscription, active or not, and no queue for a log | a queue that begins at the first record |
+//! | a queue of a deleted subscription | no such queue. The other queues of the log keep retention away from the records that its filter has skipped |
+//! | a queue of a subscription that is newer than the catalogue | no such queue. The command reports a failure |
 //!
-//! Not here: what a copy lacks of a queue (`super::saved_queue`), and why a backup has the dead letter of each record that it
-//! has given up (`tidelog_broker`).
+//! Not here: what a copy lacks of a queue (`super::saved_queue`), and why a backup has the dead letter of
+//! each record that a queue has given up (`tidelog_broker`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,13 +46,13 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition, QueueId, Timestamp
 use super::changes::{change_group, configure, repeated};
 use super::channel::{HELD, Template, holds_retention};
 use super::letters::{copies_by_group, relink, unprotected, with_earlier_copies};
-use super::saved_queue::{Fitted, Letters};
+use super::saved_queue::{FittedQueue, Letters};
 use super::target::Copies;
 use crate::client::AdminClient;
 use crate::concurrently::each;
 use crate::error::{OperationError, Result};
 
-/// Share groups that are copied at the same time, and queues of one group.
+/// Share groups that are copied at the same time, and queues of one share group.
 const GROUPS_AT_ONCE: usize = 16;
 const QUEUES_AT_ONCE: usize = 4;
 /// Offsets that fit into one request. Further queues of a channel are opened at their first record.
@@ -52,7 +60,8 @@ const STARTS_MAX: usize = 2_048;
 /// The offset of a log that cannot exist. With any offset, a subscription begins all other logs at their first record.
 const NO_START: (LogId, Offset) =
     (LogId { generation: Generation(0), partition: Partition(0) }, Offset::ZERO);
-/// A group whose subscriptions were all deleted subscribes to this name for a moment. That makes it exist.
+/// A share group whose subscriptions were all deleted subscribes to this name for a moment. That makes it
+/// exist.
 const NO_CHANNEL: &str = "tidelog-restore";
 /// The setting that names the principal for whom the nodes write dead letters. They set it if a request does not.
 const PRINCIPAL: &str = "errors.deadletterqueue.principal";
@@ -60,7 +69,7 @@ const PRINCIPAL: &str = "errors.deadletterqueue.principal";
 /// Which share groups to copy, and where to.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Scope {
-    /// Also the groups and subscriptions that belong to no channel.
+    /// Also the share groups and subscriptions that belong to no channel.
     pub(crate) is_all: bool,
     /// Whether the source is an earlier state of the same cluster.
     pub(crate) is_own: bool,
@@ -73,7 +82,7 @@ pub struct CopiedQueues {
     pub share_groups: usize,
     /// Differences from the source that skip no copied record.
     pub queue_notes: Vec<String>,
-    /// Whether a group with a copied queue has a dead-letter channel.
+    /// Whether a share group with a copied queue has a dead-letter channel.
     #[serde(skip)]
     pub(crate) has_letters: bool,
     /// Whether the first unfinished record of such a queue is no longer in its log.
@@ -86,10 +95,10 @@ pub struct CopiedQueues {
 struct Group {
     settings: BTreeMap<String, String>,
     /// By the names that the channels have here.
-    channels: BTreeMap<String, Vec<Saved>>,
+    channels: BTreeMap<String, Vec<LogQueue>>,
     /// The tenants of these subscriptions.
     tenants: BTreeMap<String, Owner>,
-    /// The channels in which its queues have no space for the skipped records of a deleted group.
+    /// The channels in which its queues have no space for the skipped records of a deleted share group.
     unheld: BTreeSet<String>,
     /// Whether it has had subscriptions, and has none left.
     is_emptied: bool,
@@ -99,16 +108,16 @@ struct Group {
 
 /// The queue of a copied log.
 #[derive(Debug)]
-struct Saved {
+struct LogQueue {
     log: LogId,
-    fitted: Fitted,
+    fitted: FittedQueue,
     /// Whether this is no copy, but the log of the source itself.
     is_original: bool,
     /// Whether its source has `retention.finished`.
     removes_finished: bool,
 }
 
-/// What has become of one group.
+/// The result of copying one share group.
 #[derive(Debug, Default)]
 struct Outcome {
     failures: Vec<String>,
@@ -202,7 +211,7 @@ pub(super) async fn set_queues(
     Ok(copied)
 }
 
-/// The groups to copy, by name.
+/// The share groups to copy, by name.
 fn plan(
     saved: &BTreeMap<&QueueKey, &Queue>,
     positions: &[Positions],
@@ -242,7 +251,7 @@ fn plan(
             let subscription = source.channels.values().find(|found| found.queue == queue);
             group.tenants.extend(subscription.map(|found| (copy.channel.clone(), found.tenant)));
 
-            let mut fitted = Fitted::new(saved.get(&key(queue)).copied(), &copy.offsets, letters, now);
+            let mut fitted = FittedQueue::new(saved.get(&key(queue)).copied(), &copy.offsets, letters, now);
             let is_former =
                 |key: QueueKey| catalogue.has_deleted(key.queue) || key == QueueKey::of_forgotten(log);
             for (_, deleted) in stored.clone().filter(|(key, _)| is_former(***key)) {
@@ -256,13 +265,13 @@ fn plan(
             }
 
             let queues = group.channels.entry(copy.channel.clone()).or_default();
-            queues.push(Saved { log: copy.log, fitted, is_original, removes_finished });
+            queues.push(LogQueue { log: copy.log, fitted, is_original, removes_finished });
         }
     }
     groups
 }
 
-impl Saved {
+impl LogQueue {
     /// Where the queue begins until it has its state. `retention.finished` goes on in an original log, and must not pass a
     /// skipped record meanwhile.
     fn first_needed(&self) -> Offset {
@@ -313,7 +322,7 @@ impl Group {
     /// Notes its subscriptions here. They keep their queues in original logs, unless the source has finished jobs there.
     fn set_existing(&mut self, channels: Vec<String>) {
         for (_, queues) in self.channels.iter_mut().filter(|(name, _)| channels.contains(name)) {
-            queues.retain(|Saved { fitted, is_original, .. }| {
+            queues.retain(|LogQueue { fitted, is_original, .. }| {
                 !is_original || fitted.queue.progress.accepted > 0 || fitted.queue.progress.given_up > 0
             });
         }
@@ -383,7 +392,7 @@ impl Group {
         Ok(())
     }
 
-    /// Reports the settings of the source that differ from those of the group here.
+    /// Reports the settings of the source that differ from the settings of the share group in this cluster.
     fn compare_settings(&self, name: &str, found: &ShareGroupInfo, scope: Scope, outcome: &mut Outcome) {
         let own = found.settings.iter().filter(|setting| setting.is_set);
         let own: BTreeMap<_, _> = own.map(|setting| (&setting.name, &setting.value)).collect();
@@ -415,13 +424,14 @@ async fn subscribe(
     change_group(client, QueueRequest::Subscribe { group, channel, starts, tenant }).await
 }
 
-/// Subscribes a group to a channel, and gives the copied logs their `queues`. Returns the logs whose queues are in use.
+/// Subscribes a share group to a channel, and gives the copied logs their `queues`. Returns the logs whose
+/// queues are in use.
 async fn copy_queues(
     client: &AdminClient,
     group: &str,
     channel: &str,
     tenant: Option<u64>,
-    queues: &[Saved],
+    queues: &[LogQueue],
 ) -> Result<BTreeSet<LogId>> {
     let mut starts: Vec<_> =
         queues.iter().take(STARTS_MAX).map(|saved| (saved.log, saved.first_needed())).collect();
@@ -451,7 +461,7 @@ async fn check_kept(
     client: &AdminClient,
     group: &str,
     channel: &str,
-    saved: &Saved,
+    saved: &LogQueue,
     found: Offset,
 ) -> Result<()> {
     let partition = saved.log.partition.get();
@@ -491,7 +501,7 @@ impl Outcome {
         client: &AdminClient,
         group: &str,
         channel: &str,
-        kept: &[&Saved],
+        kept: &[&LogQueue],
         here: &[QueueInfo],
     ) {
         let mut partitions = Vec::new();
@@ -528,8 +538,8 @@ impl Outcome {
     }
 
     /// Notes what the `replaced` queues lack of their sources. It is a failure if the source could retry that.
-    fn note_losses(&mut self, group: &str, channel: &str, replaced: &[&Saved]) {
-        for Saved { log, fitted, .. } in replaced {
+    fn note_losses(&mut self, group: &str, channel: &str, replaced: &[&LogQueue]) {
+        for LogQueue { log, fitted, .. } in replaced {
             self.notes.extend(fitted.removed.iter().map(|removed| {
                 format!(
                     "share group {group} does not get its unfinished jobs {}..{} of channel `{channel}`, partition {}: \
@@ -539,8 +549,9 @@ impl Outcome {
             }));
         }
 
-        let sum =
-            |count: fn(&Fitted) -> usize| replaced.iter().map(|saved| count(&saved.fitted)).sum::<usize>();
+        let sum = |count: fn(&FittedQueue) -> usize| {
+            replaced.iter().map(|saved| count(&saved.fitted)).sum::<usize>()
+        };
         let counted = [
             (sum(|fitted| fitted.unwritten), "given-up jobs had no dead letter yet, and are delivered again"),
             (

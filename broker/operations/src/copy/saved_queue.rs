@@ -1,16 +1,20 @@
-//! Fits the queue of a checkpoint to the copy of its log. It does no I/O.
+//! Fits the saved state of a queue to the copy of its log. This module does no I/O.
 //!
-//! | the saved queue has | the copy has |
+//! A *queue* is the state of a share group for one log. The saved queue comes from a checkpoint, and may refer
+//! to records that the copy lacks. For a record that was given up, the queue has a *dead letter*, which points
+//! to a *letter*: a record in the dead-letter channel. That letter may be missing too.
+//!
+//! | the saved queue has | the copied queue has |
 //! |---|---|
-//! | offsets behind the end of the copied log | none of them, because new records get these offsets |
-//! | unfinished records before its start | the same. The node counts them as removed |
-//! | gaps ahead of it that may have had its jobs | the same, and those of lost records. The node counts them when it gets there |
-//! | a record that waits for its letter | a waiting record |
-//! | a dead letter whose letter is not here | one without a letter. It counts as removed if the log lacks the record, too |
-//! | a dead letter whose letter is lost | the same. The nodes would take a letter below the log start for an expired one |
+//! | offsets beyond the end of the copied log | none of these offsets, because new records get them |
+//! | unfinished records before the start of the copied log | the same records. The node counts them as removed |
+//! | gaps (offsets without records) that the queue has not reached, and that may have had records for it | the same gaps, and the gaps of lost records. The node counts them as removed when the queue gets there |
+//! | a record that waits for its letter to be written | the same record, which is delivered to a worker again |
+//! | a dead letter whose letter is not in this cluster | a dead letter without a letter. It counts as removed if the log lacks the record, too |
+//! | a dead letter whose letter is lost | a dead letter without a letter, too. If it kept pointing below the log start, the nodes would take the lost letter for an expired letter |
 //!
-//! A restored queue must write no letter by itself. The letter would take an offset in a dead-letter channel that a later or
-//! repeated restore still has to fill.
+//! A restored queue must write no letter by itself. The letter would take an offset in a dead-letter channel
+//! that a later or repeated restore still has to fill.
 //!
 //! Not here: share groups, and sending the queues (`super::queues`).
 
@@ -19,11 +23,11 @@ use std::ops::Range;
 
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_state::machine::Catalogue;
-use tidelog_state::queues::{Letter, Queue, RecordState, Unfinished};
+use tidelog_state::queues::{Letter, Queue, RecordState, UnfinishedRecord};
 use tidelog_wire::ids::{Generation, LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
-use super::target::{Copied, Copies};
+use super::target::{CopiedLog, Copies};
 
 /// Where the letters of the source are in this cluster.
 pub(super) struct Letters<'a> {
@@ -35,17 +39,18 @@ pub(super) struct Letters<'a> {
 
 /// A queue for the copy of its log.
 #[derive(Clone, Debug)]
-pub(super) struct Fitted {
+pub(super) struct FittedQueue {
     pub(super) queue: Queue,
     /// Its first unfinished offset, or the nearest one in the copy.
     pub(super) start: Offset,
     /// The offsets before the copy, from the first job on that is lost with them.
     pub(super) removed: Option<Range<Offset>>,
-    /// So many records waited for their letters.
+    /// The number of records that waited for their letters.
     pub(super) unwritten: usize,
-    /// So many dead letters have lost their letters in the copying, and still have their records in the log.
+    /// The number of dead letters that have lost their letters in the copying, and still have their records
+    /// in the log.
     pub(super) without_letter: usize,
-    /// So many dead letters have neither.
+    /// The number of dead letters that have neither their letter nor their record.
     pub(super) gone: usize,
     /// The dead letters and retried records that the source can deliver from their letters, and the copy cannot.
     pub(super) dropped: BTreeSet<Offset>,
@@ -59,8 +64,9 @@ impl Letters<'_> {
 
     /// Whether a letter is here, or has expired. Other letters will get the offsets behind the end of a copy.
     fn has(&self, (log, offset): Letter) -> bool {
-        let lacks =
-            |copy: &Copied| offset >= copy.offsets.end || copy.lost.iter().any(|lost| lost.contains(&offset));
+        let lacks = |copy: &CopiedLog| {
+            offset >= copy.offsets.end || copy.lost.iter().any(|lost| lost.contains(&offset))
+        };
         self.log_here(log).is_some() && !self.copies.get(&log).is_some_and(lacks)
     }
 
@@ -70,7 +76,7 @@ impl Letters<'_> {
     }
 }
 
-impl Fitted {
+impl FittedQueue {
     /// Fits a `saved` queue to a copy with these offsets. Without one, the queue begins at the first record.
     pub(super) fn new(
         saved: Option<&Queue>,
@@ -86,9 +92,10 @@ impl Fitted {
         let dropped = lacking.map(|(offset, _)| offset).filter(|offset| *offset < copied.start).collect();
 
         for (offset, record) in queue.records().clone() {
-            let mut record = Unfinished { copy: record.copy.filter(|letter| letters.has(*letter)), ..record };
+            let mut record =
+                UnfinishedRecord { copy: record.copy.filter(|letter| letters.has(*letter)), ..record };
             if matches!(record.state, RecordState::Dead(_)) {
-                // Alone, so that its next failure can be the last one.
+                // The record is delivered alone, so that its next failure can give it up again.
                 record.state = RecordState::Waiting(TimestampMs::ZERO);
                 record.batch_max = Some(1);
                 queue.progress.wake = TimestampMs::ZERO;
@@ -128,7 +135,7 @@ impl Fitted {
 
     /// Notes which gaps of the `copy` may have had jobs. The checkpoint of the source has this compaction `goal`, and the copy
     /// began without one. So each compaction of the copy counts, also if it comes before the queue is back.
-    pub(super) fn note_gaps(&mut self, goal: CompactionGoal, copy: &Copied) {
+    pub(super) fn note_gaps(&mut self, goal: CompactionGoal, copy: &CopiedLog) {
         // Segments that have reached the goal may be newer than the checkpoint. Nothing says which tombstones they have lost.
         let keys = copy.compacted_to;
         let tombstones = copy.compacted_to;
@@ -160,24 +167,24 @@ mod tests {
         LogId { generation: Generation(generation), partition: Partition(0) }
     }
 
-    fn copy(offsets: Range<Offset>, lost_to: Offset) -> Copied {
+    fn copy(offsets: Range<Offset>, lost_to: Offset) -> CopiedLog {
         let lost = Vec::from_iter((offsets.start < lost_to).then_some(offsets.start..lost_to));
-        Copied { channel: "copy".to_owned(), log: log(81), offsets, lost, compacted_to: Offset::ZERO }
+        CopiedLog { channel: "copy".to_owned(), log: log(81), offsets, lost, compacted_to: Offset::ZERO }
     }
 
     /// The copy has the offsets 10..20. Log 71 is copied up to offset 5, as log 81. Log 72 still exists, and 73 does not.
-    fn fitted(queue: &Queue) -> Fitted {
+    fn fitted(queue: &Queue) -> FittedQueue {
         let copy = copy(Offset(0)..Offset(5), Offset::ZERO);
         let letters = Letters {
             source: &Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]),
             copies: &[(log(71), copy)].into(),
             originals: [Generation(72)].into(),
         };
-        Fitted::new(Some(queue), &(Offset(10)..Offset(20)), &letters, NOW)
+        FittedQueue::new(Some(queue), &(Offset(10)..Offset(20)), &letters, NOW)
     }
 
-    fn record(state: RecordState, copy: Option<Letter>) -> Option<Unfinished> {
-        Some(Unfinished { state, deliveries: 5, failures: 5, is_suspect: false, batch_max: None, copy })
+    fn record(state: RecordState, copy: Option<Letter>) -> Option<UnfinishedRecord> {
+        Some(UnfinishedRecord { state, deliveries: 5, failures: 5, is_suspect: false, batch_max: None, copy })
     }
 
     #[test]
@@ -191,7 +198,7 @@ mod tests {
             queue.progress.skipped -= 1;
         }
 
-        let Fitted { queue, without_letter, gone, .. } = fitted(&queue);
+        let FittedQueue { queue, without_letter, gone, .. } = fitted(&queue);
         let kept = queue.dead_letters.iter().map(|(offset, dead)| (offset.get(), dead.letter, dead.has_copy));
         let copy = Some((log(81), Offset(4)));
         let original = Some((log(72), Offset(9)));
@@ -209,7 +216,7 @@ mod tests {
         let lost = vec![Offset(1)..Offset(2), Offset(3)..Offset(4)];
         let letters = Letters {
             source: &Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]),
-            copies: &[(log(71), Copied { lost, ..copy(Offset(2)..Offset(5), Offset::ZERO) })].into(),
+            copies: &[(log(71), CopiedLog { lost, ..copy(Offset(2)..Offset(5), Offset::ZERO) })].into(),
             originals: BTreeSet::new(),
         };
         let found = [0, 1, 2, 3, 4, 5].map(|offset| letters.has((log(71), Offset(offset))));
@@ -241,7 +248,7 @@ mod tests {
             queue.progress.goal_sum = goal_sum(goal);
             let mut fitted = fitted(&queue);
             let copy = copy(Offset(10)..Offset(20), Offset::ZERO);
-            fitted.note_gaps(goal, &Copied { compacted_to: Offset(compacted_to), ..copy });
+            fitted.note_gaps(goal, &CopiedLog { compacted_to: Offset(compacted_to), ..copy });
             assert_eq!(fitted.queue.progress.source_lost_to, Offset(counted_to), "{goal:?}, {compacted_to}");
         }
     }
@@ -250,7 +257,7 @@ mod tests {
     fn a_record_that_waits_for_its_letter_is_delivered_again() {
         let mut queue = Queue::at(Offset(15), NOW);
         queue.set(Offset(12), record(RecordState::Dead(Failure::Released), None));
-        let Fitted { queue, unwritten, .. } = fitted(&queue);
+        let FittedQueue { queue, unwritten, .. } = fitted(&queue);
         let found = queue.records()[&Offset(12)];
         assert_eq!((found.state, found.deliveries), (RecordState::Waiting(TimestampMs::ZERO), 5));
         assert_eq!((unwritten, queue.progress.wake), (1, TimestampMs::ZERO));

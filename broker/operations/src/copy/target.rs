@@ -1,4 +1,8 @@
-//! The partition that receives records.
+//! The partition into which an import or a restore copies records.
+//!
+//! A command must know where to continue, and must prove that the partition has the source's records. So this
+//! module reads the log end, and compares the chains of the replicas with the chain of the source. A *chain* is
+//! the running hash of a log's history, so equal chains prove equal records.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,19 +20,19 @@ use crate::error::{OperationError, Result};
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two requests to a replica that is behind.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Time between two questions which replicas there are.
+/// Time between two requests for the list of replicas.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
 /// Which replicas to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Of {
+pub(crate) enum ReplicaSelection {
     All,
     Leader,
 }
 
 /// The copy of a log.
 #[derive(Clone, Debug)]
-pub(crate) struct Copied {
+pub(crate) struct CopiedLog {
     pub(crate) channel: String,
     pub(crate) log: LogId,
     pub(crate) offsets: Range<Offset>,
@@ -39,7 +43,7 @@ pub(crate) struct Copied {
 }
 
 /// The copies, by the log of their source.
-pub(crate) type Copies = BTreeMap<LogId, Copied>;
+pub(crate) type Copies = BTreeMap<LogId, CopiedLog>;
 
 /// The partition that receives the records.
 #[derive(Clone)]
@@ -64,7 +68,12 @@ impl Target {
 
     /// Waits until the replicas have the records below `end`, and checks that their chain there proves `chain`.
     /// Returns the compared nodes, and their chain. It omits nodes that do not answer.
-    pub(crate) async fn prove(&self, end: Offset, chain: Chain, of: Of) -> Result<(Vec<NodeId>, Chain)> {
+    pub(crate) async fn prove(
+        &self,
+        end: Offset,
+        chain: Chain,
+        of: ReplicaSelection,
+    ) -> Result<(Vec<NodeId>, Chain)> {
         self.prove_with(self.client.channel(&self.channel).await?, History { end, chain }, of).await
     }
 
@@ -73,7 +82,7 @@ impl Target {
         &self,
         mut info: Arc<ChannelInfo>,
         History { end, mut chain }: History,
-        of: Of,
+        of: ReplicaSelection,
     ) -> Result<(Vec<NodeId>, Chain)> {
         let deadline = self.client.now() + TIMEOUT;
         let mut compared = Vec::new();
@@ -86,8 +95,8 @@ impl Target {
 
             let partition = info.partitions.iter().find(|partition| partition.log == self.log);
             let nodes = partition.map(|partition| match of {
-                Of::All => partition.replicas.clone(),
-                Of::Leader => partition.leader.into_iter().collect(),
+                ReplicaSelection::All => partition.replicas.clone(),
+                ReplicaSelection::Leader => partition.leader.into_iter().collect(),
             });
             let mut behind = false;
 
@@ -123,13 +132,18 @@ impl Target {
         let info = self.client.channel(&self.channel).await?;
         let leader =
             info.partitions.iter().find(|partition| partition.log == self.log).and_then(|found| found.leader);
-        let Some(node) = leader else { return self.prove(end, chain, Of::Leader).await.map(drop) };
+        let Some(node) = leader else {
+            return self.prove(end, chain, ReplicaSelection::Leader).await.map(drop);
+        };
         match self.client.call_node(node, typed::chain_at(self.log, end)).await {
             Ok(found) if Box::pin(self.proves(found, chain)).await? => Ok(()),
             Ok(found) => Err(self.other(end, chain, found, node)),
-            Err(error) if error.refusal().is_some() => {
-                Err(OperationError::SourceMismatch { log: self.log, offset: end, why: error.to_string() })
-            }
+            Err(error) if error.refusal().is_some() => Err(OperationError::SourceMismatch {
+                channel: self.channel.clone(),
+                log: self.log,
+                offset: end,
+                why: error.to_string(),
+            }),
             Err(error) => Err(error.into()),
         }
     }
@@ -138,6 +152,6 @@ impl Target {
         let expected = chain_text(expected);
         let found = chain_text(found);
         let why = format!("the chain is {expected} in the source and {found} on node {node}");
-        OperationError::SourceMismatch { log: self.log, offset, why }
+        OperationError::SourceMismatch { channel: self.channel.clone(), log: self.log, offset, why }
     }
 }

@@ -1,27 +1,28 @@
-//! Reads the batches of a log in a data directory.
+//! Reads the batches of one log from the files of a data directory, and passes them on to be copied.
 //!
-//! **Transactions** are not copied as such. Records of committed ones lose the mark of their transaction. Control
-//! batches and the records of all other transactions become offsets without records. See `transactions`.
+//! An import copies the outcome of a **transaction**, and not the transaction itself. The records of a
+//! committed transaction become ordinary records. Control batches, and the records of all other transactions,
+//! become offsets without records. See `transactions`.
 
 use std::ops::{ControlFlow, Range};
 use std::path::PathBuf;
 
 use serde::Serialize;
-use tidelog_engine::offline::{Dumped, LogFiles};
+use tidelog_engine::offline::{DumpItem, LogFiles};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::batch::{BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Chain, LogId, Offset};
 
 use super::source::Stretch;
-use super::transactions::Aborted;
-use super::{Choices, Unproven};
+use super::transactions::UncommittedTransactions;
+use super::{Choices, UnprovenPolicy};
 use crate::copy::{History, Step, pipe};
 use crate::error::{OperationError, Result};
 
 /// A skipped part of the source.
 #[derive(Debug, Serialize)]
 #[expect(missing_docs, reason = "the names explain the other fields")]
-pub struct Skipped {
+pub struct SkippedPart {
     pub log: String,
     /// The lost records; `None` if only an index is damaged, or if nothing says which records there were.
     pub offsets: Option<[u64; 2]>,
@@ -32,7 +33,7 @@ pub struct Skipped {
 /// What the source has besides the copied records.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    pub(super) skipped: Vec<Skipped>,
+    pub(super) skipped: Vec<SkippedPart>,
     /// Number of records of aborted and unfinished transactions.
     pub(super) aborted: u64,
     /// First offset and end of the records whose commit the files cannot prove.
@@ -50,7 +51,7 @@ impl Contents {
 }
 
 /// Reads a log and sends its batches.
-struct Reading<'a> {
+struct SourceLogReader<'a> {
     storage: &'a dyn Storage,
     stretches: &'a [Stretch],
     /// The copy that is being read.
@@ -61,7 +62,7 @@ struct Reading<'a> {
     /// Whether records before the next batch are lost.
     is_broken: bool,
     /// Read when the first transaction is found.
-    aborted: Option<Aborted>,
+    aborted: Option<UncommittedTransactions>,
     contents: Contents,
 }
 
@@ -78,13 +79,22 @@ pub(super) fn read_all(
     let contents = Contents::default();
     let from = history.end;
     let Some(Stretch { files, .. }) = stretches.first() else { return Ok(contents) };
-    let mut reading =
-        Reading { storage, stretches, files, choices, steps, history, is_broken, aborted: None, contents };
+    let mut reading = SourceLogReader {
+        storage,
+        stretches,
+        files,
+        choices,
+        steps,
+        history,
+        is_broken,
+        aborted: None,
+        contents,
+    };
 
     for stretch in stretches {
         reading.files = &stretch.files;
         let mut taken: Result<ControlFlow<()>> = Ok(ControlFlow::Continue(()));
-        let mut take = |dumped: Dumped<'_>| {
+        let mut take = |dumped: DumpItem<'_>| {
             taken = reading.take(dumped);
             *taken.as_ref().unwrap_or(&ControlFlow::Break(()))
         };
@@ -94,7 +104,9 @@ pub(super) fn read_all(
         }
     }
 
-    if let Some(omitted) = reading.contents.unproven.take_if(|_| choices.unproven != Some(Unproven::Take)) {
+    if let Some(omitted) =
+        reading.contents.unproven.take_if(|_| choices.unproven != Some(UnprovenPolicy::Take))
+    {
         reading.skip(Some(omitted), files.dir.clone(), "their commit is not proven".to_owned());
     }
 
@@ -105,15 +117,15 @@ pub(super) fn read_all(
     Ok(reading.contents)
 }
 
-impl Reading<'_> {
-    fn take(&mut self, dumped: Dumped<'_>) -> Result<ControlFlow<()>> {
+impl SourceLogReader<'_> {
+    fn take(&mut self, dumped: DumpItem<'_>) -> Result<ControlFlow<()>> {
         match dumped {
-            Dumped::Batch { bytes, chain, .. } => {
+            DumpItem::Batch { bytes, chain, .. } => {
                 let batch = StoredBatch::parse(bytes, BatchLimits::CAP);
                 self.batch(&batch.map_err(|error| self.refused(error.to_string()))?, chain)
             }
-            Dumped::Removed { offsets, chain } => {
-                let omits = self.choices.unproven != Some(Unproven::Take);
+            DumpItem::Removed { offsets, chain } => {
+                let omits = self.choices.unproven != Some(UnprovenPolicy::Take);
                 if let Some([_, end]) = self.contents.unproven.as_mut().filter(|_| omits) {
                     *end = offsets.end.get();
                     return Ok(ControlFlow::Continue(()));
@@ -121,12 +133,12 @@ impl Reading<'_> {
                 self.lose(offsets.start)?;
                 self.leave_out(offsets.end, chain)
             }
-            Dumped::Damage(finding) if self.choices.skip_damaged => {
+            DumpItem::Damage(finding) if self.choices.skip_damaged => {
                 let offsets = finding.offsets.map(|lost| [lost.start.get(), lost.end.get()]);
                 self.skip(offsets, finding.path, finding.why.to_string());
                 Ok(ControlFlow::Continue(()))
             }
-            Dumped::Damage(finding) => {
+            DumpItem::Damage(finding) => {
                 let place = finding.path.display();
                 let why = finding.why;
                 let next = "repair it from a copy, or skip it with --skip-damaged";
@@ -137,7 +149,7 @@ impl Reading<'_> {
 
     fn skip(&mut self, offsets: Option<[u64; 2]>, file: PathBuf, why: String) {
         let log = self.files.log.map(|log| log.to_string()).unwrap_or_default();
-        self.contents.skipped.push(Skipped { log, offsets, file, why });
+        self.contents.skipped.push(SkippedPart { log, offsets, file, why });
     }
 
     fn refused(&self, why: String) -> OperationError {
@@ -156,7 +168,7 @@ impl Reading<'_> {
             );
         }
 
-        let takes_unproven = self.choices.unproven == Some(Unproven::Take);
+        let takes_unproven = self.choices.unproven == Some(UnprovenPolicy::Take);
         if takes_unproven || self.contents.unproven.is_none() {
             self.lose(start)?;
         }
@@ -176,7 +188,8 @@ impl Reading<'_> {
             return self.send(|history| Ok(vec![history.batch(batch, chain)]));
         }
         if self.aborted.is_none() {
-            self.aborted = Some(Aborted::find_in(self.storage, self.stretches, start, takes_unproven)?);
+            self.aborted =
+                Some(UncommittedTransactions::find_in(self.storage, self.stretches, start, takes_unproven)?);
         }
 
         if self.aborted.as_ref().is_some_and(|aborted| aborted.contains(batch)) {
@@ -187,7 +200,8 @@ impl Reading<'_> {
         let chain = self.known(chain);
         let step = match batch.plain() {
             Some(plain) => self.history.batch(&plain.without_transaction().into(), chain),
-            // The tag covers the mark, so only the leader can remove it.
+            // The authentication tag of an encrypted batch covers its transactional flag, so only the leader
+            // can remove that flag.
             None => self.history.batch(batch, chain).naming_its_chain(),
         };
         self.send(|_| Ok(vec![step]))
@@ -205,7 +219,7 @@ impl Reading<'_> {
             return Ok(());
         }
 
-        let is_listed = |skipped: &Skipped| {
+        let is_listed = |skipped: &SkippedPart| {
             skipped.offsets.is_some_and(|[start, behind]| start < end.get() && from.get() < behind)
         };
         if !self.contents.skipped.iter().any(is_listed) {
@@ -271,7 +285,7 @@ mod tests {
             let (steps, mut sent) = pipe::with_capacity(1);
             let history = History { end: Offset(3), chain: Chain(9) };
             let contents = Contents::default();
-            let mut reading = Reading {
+            let mut reading = SourceLogReader {
                 storage: &OsStorage,
                 stretches: &[],
                 files: &files,

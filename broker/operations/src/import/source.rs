@@ -1,4 +1,9 @@
-//! The data directories from which a channel is imported.
+//! Finds a channel in the data directories of an import, and chooses the files from which each log is read.
+//!
+//! The directories of several nodes have replicas of the same log, which may end at different offsets. The
+//! import reads the replica with the newest segment, and then the records that other replicas have after its
+//! end. It fails if two replicas have different records that no checkpoint proves to be committed, because only
+//! their raft logs could tell which records count. The operator can then choose to omit such records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -7,12 +12,12 @@ use std::sync::Arc;
 
 use tidelog_engine::directory::lock;
 use tidelog_engine::encryption::WrappedKey;
-use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, OfflineError};
+use tidelog_engine::offline::{self, DumpItem, Durability, LogFiles, OfflineError};
 use tidelog_engine::replica::{Checkpoint, EntryId, LogState};
 use tidelog_engine::storage::{DirectoryLock, Storage};
 use tidelog_state::audit::is_audit_log;
 use tidelog_state::channels::ChannelState;
-use tidelog_state::checkpoint::{Positions, Uncovered};
+use tidelog_state::checkpoint::{Positions, UncoveredChanges};
 use tidelog_state::command::LOGS_PER_ENTRY_MAX;
 use tidelog_state::machine::{ApplyError, Catalogue};
 use tidelog_state::splits::{split_checkpoint, splits_in};
@@ -20,8 +25,8 @@ use tidelog_wire::batch::{BatchHeader, BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, Partition, RaftIndex};
 use tidelog_wire::lengths::narrow;
 
-use super::reading::Skipped;
-use super::{Choices, Unproven};
+use super::reading::SkippedPart;
+use super::{Choices, UnprovenPolicy};
 use crate::copy::by_master;
 use crate::error::{OperationError, Result};
 
@@ -37,12 +42,12 @@ pub struct Source {
     pub(super) catalogue: Option<Catalogue>,
     pub(super) positions: Vec<Positions>,
     /// What only the raft log may have, for the directory of each node.
-    uncovered: Vec<(PathBuf, Uncovered)>,
+    uncovered: Vec<(PathBuf, UncoveredChanges)>,
     _held: Vec<Box<dyn DirectoryLock>>,
 }
 
 /// Where a log of the source begins.
-pub(super) struct Begin {
+pub(super) struct LogBeginning {
     pub(super) log: LogId,
     pub(super) offset: Offset,
     /// The chain there.
@@ -72,7 +77,7 @@ impl Stretch {
         &self,
         storage: &dyn Storage,
         from: Offset,
-        out: &mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
+        out: &mut dyn FnMut(DumpItem<'_>) -> ControlFlow<()>,
     ) -> Result<(), OfflineError> {
         let wanted = from.max(self.offsets.start)..self.offsets.end;
         if wanted.is_empty() {
@@ -91,7 +96,7 @@ impl Source {
     pub fn open(
         storage: Arc<dyn Storage>,
         dirs: Vec<PathBuf>,
-        read_raft_log: impl Fn(&Path) -> Result<Uncovered, String>,
+        read_raft_log: impl Fn(&Path) -> Result<UncoveredChanges, String>,
     ) -> Result<Self> {
         let mut held = Vec::new();
         let mut uncovered = Vec::new();
@@ -104,7 +109,7 @@ impl Source {
             let is_node = found.logs.iter().any(|files| files.consensus && files.is_identified)
                 || found.checkpoints.iter().any(|checkpoint| !checkpoint.state.is_empty());
             if is_node {
-                let unread = |why| Uncovered { unread: Some(why), ..Uncovered::default() };
+                let unread = |why| UncoveredChanges { unread: Some(why), ..UncoveredChanges::default() };
                 uncovered.push((dir.clone(), read_raft_log(dir).unwrap_or_else(unread)));
             }
 
@@ -136,7 +141,7 @@ impl Source {
     }
 
     fn add(&mut self, group: GroupId, checkpoint: Checkpoint) -> Result<()> {
-        let unread = |why: String| format!("its checkpoint of group {group} cannot be read: {why}");
+        let unread = |why: String| format!("its checkpoint of raft group {group} cannot be read: {why}");
         let applied = checkpoint.applied.index;
         self.covered.extend(checkpoint.logs.iter().map(|log| (log.log, (applied, log.config.epoch_base))));
         if checkpoint.logs.iter().any(|log| self.states.contains_key(&log.log)) {
@@ -196,8 +201,8 @@ impl Source {
         &self,
         generation: Generation,
         choices: Choices,
-        skipped: &mut Vec<Skipped>,
-    ) -> Result<Vec<Begin>> {
+        skipped: &mut Vec<SkippedPart>,
+    ) -> Result<Vec<LogBeginning>> {
         let known = self.catalogue.as_ref().and_then(|catalogue| catalogue.channel_of(generation));
         let in_raft_logs = self.uncovered.iter().flat_map(|(_, found)| found.last_frames.keys().copied());
         let logs = self.logs.iter().filter_map(|files| files.log).chain(in_raft_logs);
@@ -233,7 +238,7 @@ impl Source {
 
     /// What the copy may lack, because only a raft log has it.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.uncovered.iter().flat_map(|(dir, Uncovered { moves_readers, unread, .. })| {
+        self.uncovered.iter().flat_map(|(dir, UncoveredChanges { moves_readers, unread, .. })| {
             let dir = dir.display();
             let next = "start it and stop it cleanly";
             let readers = moves_readers.then(|| {
@@ -254,7 +259,7 @@ impl Source {
     }
 
     /// The end of a log that is missing, if a raft log has a later batch or commit than the copies that are read.
-    fn only_in_raft_log(&self, begin: &Begin, choices: Choices) -> Result<Option<Skipped>> {
+    fn only_in_raft_log(&self, begin: &LogBeginning, choices: Choices) -> Result<Option<SkippedPart>> {
         let log = begin.log;
         let covered = self.covered.get(&begin.log);
         let lasts =
@@ -267,8 +272,8 @@ impl Source {
         let mut is_reached = false;
 
         for Stretch { files, .. } in &begin.stretches {
-            let mut take = |dumped: Dumped<'_>| {
-                if let Dumped::Batch { raft_index, bytes, .. } = dumped
+            let mut take = |dumped: DumpItem<'_>| {
+                if let DumpItem::Batch { raft_index, bytes, .. } = dumped
                     && let Ok(header) = BatchHeader::parse(&bytes)
                     && let Ok(to) =
                         u64::try_from(header.base_offset.saturating_add(header.last_offset_delta.into()))
@@ -287,7 +292,7 @@ impl Source {
             return Ok(None);
         }
 
-        let may_skip = choices.skip_damaged || choices.unproven == Some(Unproven::Omit);
+        let may_skip = choices.skip_damaged || choices.unproven == Some(UnprovenPolicy::Omit);
         let why = format!(
             "only the raft log of {} has entry {last}, a batch or a commit that may have been acknowledged: start the node, \
              let it catch up and stop it cleanly, or name the directories of other nodes too",
@@ -297,18 +302,18 @@ impl Source {
     }
 
     /// Refuses if one of these logs has a record whose commit its files cannot prove.
-    pub(super) fn refuse_unproven(&self, begins: &[Begin]) -> Result<()> {
+    pub(super) fn refuse_unproven(&self, begins: &[LogBeginning]) -> Result<()> {
         let mut found = Vec::new();
-        for Begin { log, offset, stretches, .. } in begins {
+        for LogBeginning { log, offset, stretches, .. } in begins {
             for stretch in stretches {
                 let Some(from) = stretch.files.unproven_from else { continue };
                 let from = from.max(*offset).max(stretch.offsets.start);
-                let mut take = |dumped: Dumped<'_>| match dumped {
-                    Dumped::Batch { .. } => {
-                        found.push(format!("log {log} from offset {from} on"));
+                let mut take = |dumped: DumpItem<'_>| match dumped {
+                    DumpItem::Batch { .. } => {
+                        found.push(format!("{log:#} from offset {from} on"));
                         ControlFlow::Break(())
                     }
-                    Dumped::Removed { .. } | Dumped::Damage(_) => ControlFlow::Continue(()),
+                    DumpItem::Removed { .. } | DumpItem::Damage(_) => ControlFlow::Continue(()),
                 };
                 stretch.dump(self.storage.as_ref(), from, &mut take)?;
             }
@@ -326,10 +331,10 @@ impl Source {
     }
 
     /// Where a log begins, and which records before that are missing.
-    fn begin(&self, log: LogId, choices: Choices) -> Result<(Begin, Option<Skipped>)> {
+    fn begin(&self, log: LogId, choices: Choices) -> Result<(LogBeginning, Option<SkippedPart>)> {
         let skip_missing = choices.skip_damaged;
         let state = self.states.get(&log).cloned().unwrap_or_default();
-        let begin = Begin {
+        let begin = LogBeginning {
             log,
             offset: state.end,
             chain: state.chain,
@@ -350,7 +355,7 @@ impl Source {
             let offsets = is_known.then_some([state.start.get(), state.end.get()]);
             let why = "no directory has its records: name those of other nodes too";
             // With another chain than in the source, nobody takes the copy for a whole one.
-            let begin = Begin { chain: Chain(0), ..begin };
+            let begin = LogBeginning { chain: Chain(0), ..begin };
             return Ok((begin, Some(self.missing(log, offsets, why, skip_missing)?)));
         };
 
@@ -359,7 +364,7 @@ impl Source {
             self.missing(log, None, why, skip_missing)?;
             // Reading reports the damage.
             let offset = files.segments.first().map_or(Offset::ZERO, |first| first.base);
-            return Ok((Begin { offset, chain: Chain(0), is_broken: true, ..begin }, None));
+            return Ok((LogBeginning { offset, chain: Chain(0), is_broken: true, ..begin }, None));
         };
 
         let archived =
@@ -371,7 +376,7 @@ impl Source {
             }
             None => None,
         };
-        Ok((Begin { offset, chain, ..begin }, missing))
+        Ok((LogBeginning { offset, chain, ..begin }, missing))
     }
 
     fn copies(&self, log: LogId) -> impl Iterator<Item = &LogFiles> {
@@ -388,7 +393,7 @@ impl Source {
         let mut last = Stretch::new(newest, Offset::ZERO);
         let counts = |other: &&LogFiles| {
             let are_proven = newest.unproven_from.is_none() && other.unproven_from.is_none();
-            other.dir != newest.dir && (are_proven || choices.unproven != Some(Unproven::Omit))
+            other.dir != newest.dir && (are_proven || choices.unproven != Some(UnprovenPolicy::Omit))
         };
         let others: Vec<_> = self.copies(log).filter(counts).collect();
 
@@ -440,8 +445,8 @@ impl Source {
     fn tail(&self, files: &LogFiles, proven: Offset) -> Result<Tail> {
         let mut tail = Tail::new();
         let wanted = Offset(proven.get().saturating_sub(1))..Offset(u64::MAX);
-        let mut take = |dumped: Dumped<'_>| {
-            if let Dumped::Batch { bytes, chain, .. } = dumped
+        let mut take = |dumped: DumpItem<'_>| {
+            if let DumpItem::Batch { bytes, chain, .. } = dumped
                 && let Ok(batch) = StoredBatch::parse(bytes, BatchLimits::CAP)
                 && let Some(base) = batch.base_offset()
                 && let Some(last) = batch.last_offset()
@@ -463,13 +468,19 @@ impl Source {
     }
 
     /// Records that are missing, unless that is an error.
-    fn missing(&self, log: LogId, offsets: Option<[u64; 2]>, why: &str, may_skip: bool) -> Result<Skipped> {
+    fn missing(
+        &self,
+        log: LogId,
+        offsets: Option<[u64; 2]>,
+        why: &str,
+        may_skip: bool,
+    ) -> Result<SkippedPart> {
         if !may_skip {
-            return Err(self.refused(format!("log {log}: {why}, or skip it with --skip-damaged")));
+            return Err(self.refused(format!("{log:#}: {why}, or skip it with --skip-damaged")));
         }
 
         let file = self.dirs.first().cloned().unwrap_or_default();
-        Ok(Skipped { log: log.to_string(), offsets, file, why: why.to_owned() })
+        Ok(SkippedPart { log: log.to_string(), offsets, file, why: why.to_owned() })
     }
 
     /// The log start, if a checkpoint has it. Older records may still be in the files.
@@ -478,8 +489,9 @@ impl Source {
     }
 }
 
-/// The newest checkpoint of each group, by raft index. So a child follows each ancestor that still has its logs. An older checkpoint
-/// of a parent also counts for its later children, because no directory may have one of their own.
+/// The newest checkpoint of each raft group, by raft index. So a raft group that a split has created (a child)
+/// follows each ancestor whose checkpoint still has the child's logs. An older checkpoint of a parent also
+/// counts for its later children, because no directory may have one of their own.
 fn newest_of_each_group(mut all: Vec<Checkpoint>) -> Result<Vec<Checkpoint>, ApplyError> {
     let mut chosen: Vec<Checkpoint> = Vec::new();
     while let Some(group) = all.iter().map(|known| known.group).min() {

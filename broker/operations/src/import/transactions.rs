@@ -1,19 +1,21 @@
-//! Finds the aborted transactions of a log in files, of Kafka or of tidelog.
+//! Finds the aborted transactions in the files of a log, of Kafka or of tidelog, so that an import can leave
+//! their records out.
 //!
-//! A producer has at most one open transaction. It contains the producer's transactional batches up
-//! to its next control batch, which commits or aborts it. So the records come before the outcome,
-//! and an import must know the outcome first. It reads the log once more, from the first
-//! transaction on.
+//! A producer has at most one open transaction (KIP-98). The transaction contains the producer's
+//! transactional batches up to its next control batch, which commits or aborts them. So the records come
+//! before the outcome, but an import must know the outcome first. It therefore reads the log once more, from
+//! the first transaction on.
 //!
-//! A transaction without an end counts as aborted, as after its timeout. Its end may also be in a
-//! damaged range. A control batch of tidelog names the first offset of its transaction, so it never
-//! decides about earlier records. In a Kafka log, the next end of the same producer decides.
+//! A transaction without a control batch counts as aborted, as it would after its timeout. The control batch
+//! may also be in a damaged range. A control batch of tidelog names the first offset of its transaction, so
+//! it never decides about earlier records. In a Kafka log, the next control batch of the same producer
+//! decides.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use serde::Serialize;
-use tidelog_engine::offline::{Dumped, LogFiles, OfflineError};
+use tidelog_engine::offline::{DumpItem, LogFiles, OfflineError};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::batch::{BatchLimits, StoredBatch};
 use tidelog_wire::ids::Offset;
@@ -35,13 +37,13 @@ pub enum Fate {
 
 /// The transactions without a commit by producer id, each as a range of offsets.
 #[derive(Debug, Default)]
-pub struct Aborted {
+pub struct UncommittedTransactions {
     ranges: BTreeMap<i64, Vec<(Range<Offset>, Fate)>>,
     /// First offset of each transaction whose end was not read yet.
     open: BTreeMap<i64, Offset>,
 }
 
-impl Aborted {
+impl UncommittedTransactions {
     /// Reads the log from offset `from` on. Ignores damage, which the caller reports.
     ///
     /// # Errors
@@ -50,8 +52,9 @@ impl Aborted {
         Self::find_in(storage, &[Stretch::new(files, from)], from, true)
     }
 
-    /// The same for a log that is read from several copies. A transaction may end in a later one.
-    /// Unless the import `takes_unproven` batches, they end none: it would get only a part of the records.
+    /// The same for a log that is read from several copies. A transaction may end in a later copy. A control
+    /// batch whose own commit is unproven ends a transaction only with `takes_unproven`. Otherwise the import
+    /// would get only a part of the transaction's records.
     pub(super) fn find_in(
         storage: &dyn Storage,
         stretches: &[Stretch],
@@ -60,8 +63,8 @@ impl Aborted {
     ) -> Result<Self, OfflineError> {
         let mut found = Self::default();
         for stretch in stretches {
-            let mut take = |dumped: Dumped<'_>| {
-                if let Dumped::Batch { bytes, .. } = dumped
+            let mut take = |dumped: DumpItem<'_>| {
+                if let DumpItem::Batch { bytes, .. } = dumped
                     && let Ok(batch) = StoredBatch::parse(bytes, BatchLimits::CAP)
                     && (takes_unproven
                         || batch.base_offset().is_some_and(|base| !stretch.files.is_unproven(base)))
@@ -153,7 +156,7 @@ mod tests {
 
     #[test]
     fn each_transaction_ends_with_the_next_control_batch_of_its_producer() {
-        let mut found = Aborted::default();
+        let mut found = UncommittedTransactions::default();
         let log = [(RECORD, 1), (RECORD, 2), (COMMIT, 1), (RECORD, 1), (ABORT, 2), (ABORT, 1), (RECORD, 1)];
         let log: Vec<_> = (0..).zip(log).map(|(base, (bytes, of))| batch(bytes, base, of)).collect();
         for batch in &log {
@@ -173,7 +176,7 @@ mod tests {
         let commit =
             ControlRecord { producer, end, first: Offset(2), stable: Offset(4) }.to_batch(TimestampMs(1));
         let log = [batch(RECORD, 0, 1), batch(RECORD, 2, 1), batch(commit.bytes(), 3, 1)];
-        let mut found = Aborted::default();
+        let mut found = UncommittedTransactions::default();
         for batch in &log {
             found.add(batch);
         }
@@ -206,7 +209,7 @@ mod tests {
 
         let fates = [true, false].map(|takes_unproven| {
             let stretches = [Stretch::new(&files, Offset::ZERO)];
-            Aborted::find_in(storage.as_ref(), &stretches, Offset::ZERO, takes_unproven)
+            UncommittedTransactions::find_in(storage.as_ref(), &stretches, Offset::ZERO, takes_unproven)
                 .unwrap()
                 .fate(&records)
         });

@@ -1,7 +1,13 @@
-//! `verify`, `copy-tail` and `failback`: lets the leader of each log do its job, and collects the results.
+//! The client's side of `verify`, `copy-tail` and `failback`: it starts a job on the leader of each log, and
+//! collects the results.
 //!
-//! A job stays on the node that has started it. If that node fails, the job begins again on the next leader. A job that
-//! finds no node is a failed partition of the report, so the others go on.
+//! `verify` compares a mirror's copies with the cluster from which it copies, its *source*. `copy-tail` sends
+//! the *tail* of each log, the records written since the copy became writable, to another cluster. `failback`
+//! makes the channels read-only, and sends their tails and offsets back to the source.
+//!
+//! These commands read whole logs, so nodes may fail meanwhile. A job stays on the node that has started it. If
+//! that node fails, the job begins again on the next leader. If a job fails five times, or a node refuses it
+//! for good, the report lists its partition as failed, and the other jobs go on.
 //!
 //! Not here: what a job does (`tidelog-mirror`).
 
@@ -99,8 +105,9 @@ pub async fn copy_tail(
     command.for_each_log(&channels, &|log| MirrorWork::CopyTail(log, to.clone())).await
 }
 
-/// Returns the promoted channels to the mirror's source: makes them read-only, and copies their tails and group offsets.
-/// Waits up to `wait` for open transactions and active groups. A repetition continues. `run` is a random number. `progress` counts partitions.
+/// Returns the promoted channels to the mirror's source: makes them read-only, and copies their tails and the
+/// offsets of consumer groups. Waits up to `wait` for open transactions and for consumer groups and share
+/// groups with members. A repetition continues. `run` is a random number. `progress` counts partitions.
 ///
 /// It succeeds only after two complete passes over the same logs. The first one shows that all transactions have ended. Then
 /// a node checks that the groups have stopped, and compares the permissions. So the second pass has the last offsets. It also
@@ -238,7 +245,7 @@ impl Command<'_> {
                         && error.reply.as_ref().is_none_or(|reply| reply.retry != Retry::Never) =>
                 {
                     node = None;
-                    failures = failures + 1;
+                    failures += 1;
                     self.client.sleep(Duration::from_secs(1)).await;
                 }
                 done => return done,

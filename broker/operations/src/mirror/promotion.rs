@@ -1,7 +1,13 @@
-//! Promotes mirrored channels or fails over, and waits until they are writable.
+//! The client's side of a promotion or a failover: it asks for mirrored channels to become writable, and
+//! waits until they are.
 //!
-//! The nodes check and decide. This module only repeats their steps, so it may die at any time: before the decision
-//! nothing has changed, and after it the nodes finish. A repetition returns the stored result.
+//! A mirrored channel is a read-only copy of a topic in another cluster, the *source*. A *promotion* first
+//! checks that the source has stopped changing, and that nothing is left behind there. A *failover* does
+//! without the source, and accepts the loss of records that were not copied.
+//!
+//! The command may die at any time, and must not leave a promotion half done. So the nodes check and decide,
+//! and this module only repeats requests. Before the decision nothing has changed, and after the decision the
+//! nodes finish by themselves. A repeated command returns the stored result.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +18,7 @@ use tidelog_messages::protocol::{CopyState, MirrorProblem, MirrorStatus, typed};
 use crate::AdminClient;
 use crate::error::{OperationError, Result};
 
-/// The source must not change for so long.
+/// Before a promotion, the source must not change for this long.
 const QUIET: Duration = Duration::from_secs(10);
 /// Pause before obstacles are checked again.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
@@ -22,7 +28,7 @@ const FINISH_PAUSE: Duration = Duration::from_millis(100);
 
 /// The result of [`promote`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Promoted {
+pub enum PromotionOutcome {
     /// The listed channels are writable.
     Done(Box<MirrorStatus>),
     /// No channel has become writable.
@@ -36,13 +42,13 @@ pub enum Promoted {
 
 /// A time in which the source has not changed.
 #[derive(Clone, Copy)]
-struct Quiet {
+struct QuietPeriod {
     hash: u64,
     /// When it has lasted long enough.
     over_at: Duration,
 }
 
-impl Quiet {
+impl QuietPeriod {
     /// Continues the `earlier` time if the source has the same hash, and otherwise begins `now`.
     fn after(earlier: Option<Self>, hash: u64, now: Duration) -> Self {
         let new = Self { hash, over_at: now.saturating_add(QUIET) };
@@ -51,7 +57,8 @@ impl Quiet {
 }
 
 /// Makes the channels that match `topics` writable, or all of the mirror, if nothing is left behind at two checks that are
-/// 10 s apart. Begins again after an obstacle, until `wait` has passed. Groups with members may leave during the 10 s.
+/// 10 s apart. Begins again after an obstacle, until `wait` has passed. Consumer groups and share groups with
+/// members may leave during the 10 s.
 ///
 /// # Errors
 /// The promotion is decided after [`OperationError::PromotionUnfinished`], and may be if a request may have committed.
@@ -60,26 +67,26 @@ pub async fn promote(
     name: &str,
     topics: &[String],
     wait: Duration,
-) -> Result<Promoted> {
+) -> Result<PromotionOutcome> {
     let deadline = client.now().saturating_add(wait);
-    let mut quiet: Option<Quiet> = None;
+    let mut quiet: Option<QuietPeriod> = None;
     loop {
         let seen = quiet.filter(|quiet| client.now() >= quiet.over_at).map(|quiet| quiet.hash);
         match client.call(typed::promote(name, topics, seen)).await? {
             PromotionStep::Quiet(hash) => {
-                let current = Quiet::after(quiet, hash, client.now());
+                let current = QuietPeriod::after(quiet, hash, client.now());
                 quiet = Some(current);
                 client.sleep(current.over_at.saturating_sub(client.now())).await;
             }
             PromotionStep::Obstacles { problems, more, seen } => {
                 if client.now() >= deadline {
-                    return Ok(Promoted::Refused { problems, more });
+                    return Ok(PromotionOutcome::Refused { problems, more });
                 }
-                quiet = seen.map(|hash| Quiet::after(quiet, hash, client.now()));
+                quiet = seen.map(|hash| QuietPeriod::after(quiet, hash, client.now()));
                 client.sleep(CHECK_PAUSE).await;
             }
             PromotionStep::Promoted(status) => {
-                return Ok(Promoted::Done(Box::new(finish(client, *status, topics).await?)));
+                return Ok(PromotionOutcome::Done(Box::new(finish(client, *status, topics).await?)));
             }
         }
     }

@@ -1,24 +1,25 @@
 //! Copies logs from the archive into partitions, segment by segment.
 //!
-//! A partition that has records already must be a copy of the same log. Its chain proves that before anything
-//! is appended.
+//! A partition may have records already: from an interrupted restore, or because it belongs to an unrelated
+//! channel. The restore must not mix two histories. So it appends only after the partition's chain (the running
+//! hash of its history) has proven that the partition is a copy of the same log.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tidelog_archive::{Absent, Archive, Manifest, salvage};
+use tidelog_archive::{Archive, Manifest, MissingOffsets, salvage};
 use tidelog_messages::protocol::{ChannelInfo, OffsetSpec, typed};
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::coverage::ReadLog;
 use super::plan::{SavedChannel, SavedLog};
-use super::reading::Reading;
+use super::reading::ReadProgress;
 use super::report::RestoredLog;
-use super::{Scratch, Until};
+use super::{RestoreLimit, Scratch};
 use crate::Progress;
 use crate::client::AdminClient;
-use crate::copy::{self, Created, Of, Target, WINDOW, chain_text, copy_batches};
+use crate::copy::{self, ReplicaSelection, Target, TargetChannel, WINDOW, chain_text, copy_batches};
 use crate::error::{OperationError, Result};
 use crate::ranges::Ranges;
 
@@ -28,7 +29,7 @@ pub(super) struct Copier {
     pub(super) archive: Archive,
     /// Whether it is the archive of the client's cluster.
     pub(super) is_own: bool,
-    pub(super) until: Option<Until>,
+    pub(super) until: Option<RestoreLimit>,
     pub(super) scratch: Scratch,
     pub(super) progress: Arc<dyn Progress>,
 }
@@ -46,10 +47,10 @@ pub(super) struct Partition {
 
 /// One pass over the segments of a log.
 struct Pass {
-    reading: Reading,
+    reading: ReadProgress,
     /// Why objects are lost.
     losses: Vec<String>,
-    /// Records of the segments have given way to those below this offset.
+    /// Compaction has removed records from the segments in favour of newer records below this offset.
     compacted_to: Offset,
     /// The end of the copy before the ends of its open transactions.
     copied_end: Offset,
@@ -101,7 +102,7 @@ impl Copier {
         let SavedChannel { template, keys, logs, .. } = channel;
         let client = &self.client;
         let template = template.for_cluster(client).await?;
-        let Created { generation, is_new } =
+        let TargetChannel { generation, is_new } =
             copy::create(client, &template, logs.iter().map(SavedLog::begin).collect()).await?;
         let info = client.channel(&template.name).await?;
         let mut partitions = Vec::new();
@@ -154,7 +155,8 @@ impl Copier {
             return Err(OperationError::BeyondUntil { channel, partition: number });
         }
 
-        let (compared, chain) = target.prove_with(Arc::clone(info), reading.history, Of::All).await?;
+        let (compared, chain) =
+            target.prove_with(Arc::clone(info), reading.history, ReplicaSelection::All).await?;
         let first = saved.start.max(saved.begin().0).min(end);
         let is_empty = *found_start == end && *resumed_at == end;
         let start = if is_empty {
@@ -170,7 +172,7 @@ impl Copier {
         } else {
             Some(self.archive.stored_log(saved.log).await?)
         };
-        let Absent { mut removed, lost } = now
+        let MissingOffsets { mut removed, lost } = now
             .as_ref()
             .unwrap_or(&saved.stored)
             .absent(saved.start..reading.wanted_end(saved), reading.present.clone());
@@ -230,10 +232,10 @@ impl Copier {
     }
 
     /// Copies all segments, and ends the open transactions. With `skips`, it does not download the segments that the
-    /// partition has already. Then it is unfinished if [`Reading::needs_skipped`].
+    /// partition has already. Then it is unfinished if [`ReadProgress::needs_skipped`].
     async fn pass(&self, partition: &Partition, skips: bool) -> Result<Pass> {
         let Partition { target, saved, resumed_at, .. } = partition;
-        let reading = Reading::new(saved, self.until);
+        let reading = ReadProgress::new(saved, self.until);
         let zero = Offset::ZERO;
         let mut pass = Pass { reading, losses: Vec::new(), compacted_to: zero, copied_end: zero };
         let backup_end = || saved.recorded.transactions.oldest().unwrap_or_else(|| saved.end());
@@ -266,7 +268,8 @@ impl Copier {
         }
 
         pass.copied_end = pass.reading.history.end;
-        // The transactions of the original log have their coordinators, and those of a mirror its source.
+        // In the original log, the transaction coordinators end the open transactions. In a mirrored log, the
+        // source does.
         if !(partition.is_mirrored || self.is_own && saved.log == target.log) {
             let ends = pass.reading.end_transactions(Offset(u64::MAX));
             for window in ends.chunks(WINDOW) {

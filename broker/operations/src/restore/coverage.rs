@@ -1,13 +1,17 @@
-//! Says up to which offset and time a restored partition is whole, and what the archive cannot know.
+//! Tells up to which offset and time a restored partition is complete, and what the archive cannot know.
 //!
-//! The checkpoint of a group names the end of each log, so a restore knows which records are lost. That is worth nothing if
-//! the checkpoint is stale. So a restore of the newest state asks the coverage reports of the nodes, and is not complete if
-//! - nobody was archiving the group of a partition, or its newest checkpoint is gone,
-//! - no checkpoint has the partition,
-//! - the reports about its group end long before the loss of the cluster.
+//! The checkpoint of a raft group names the end of each log, so a restore knows which records are lost. But a
+//! stale checkpoint does not know the later records, and the restore would look complete without them. So a
+//! restore of the newest state also reads the coverage reports, in which the nodes say up to which time the
+//! archive has each raft group. The restore is not complete in these cases:
 //!
-//! The store looks the same whether all nodes were lost or have lost the store. Only the operator knows which it was. So the
-//! cluster counts as running until now, unless the operator says when it was lost.
+//! - Nobody was archiving the raft group of a partition, or its newest checkpoint is gone.
+//! - No checkpoint has the partition.
+//! - The reports about the partition's raft group end more than 3 minutes before the loss of the cluster.
+//!
+//! The reports end in the same way whether all nodes were lost, or have only lost their access to the store and
+//! still take records. Only the operator knows which has happened. So the cluster counts as running until now,
+//! unless the operator says when it was lost.
 //!
 //! A backup needs no reports, because it has everything that was acknowledged before it began.
 //!
@@ -21,18 +25,18 @@ use tidelog_state::machine::Catalogue;
 use tidelog_state::versions::COVERAGE_VERSION;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
-use super::Until;
+use super::RestoreLimit;
 use super::plan::SavedLog;
-use super::reading::Reading;
+use super::reading::ReadProgress;
 use super::source::{Source, contents_of};
 
 /// The reports of a cluster that archives end at most this long before its loss, in ms. They need about 45 s. The rest is for
 /// an operator who knows only the minute.
 const REPORTS_LAG_MS_MAX: i64 = 180_000;
 
-/// How far a restored partition lacks nothing.
+/// The offset and the time up to which a restored partition is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Covered {
+pub struct CoverageEnd {
     /// No record below this offset is lost.
     pub offset: Offset,
     /// No record is lost that was acknowledged before this time. `None` if the archive proves no time.
@@ -46,11 +50,11 @@ pub(super) struct Tail {
     is_open: bool,
     /// The log had no further record before this time.
     empty_until: Option<TimestampMs>,
-    /// Why it may have had records for long that the archive has no trace of.
+    /// Why the log may have got records for a long time, of which the archive has no trace.
     doubt: Option<Doubt>,
 }
 
-/// Why the archived state of a group or a log is not its last one.
+/// Why the archived state of a raft group or a log is not its last state.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 enum Doubt {
     #[error(
@@ -80,7 +84,7 @@ impl Source {
         }
     }
 
-    /// The groups that a restore of everything needs.
+    /// The raft groups that a restore of everything needs.
     pub(super) fn all_groups(&self) -> BTreeSet<GroupId> {
         let mut groups = self.state.catalogue.as_ref().map(Catalogue::groups_in_use).unwrap_or_default();
         groups.insert(GroupId::META);
@@ -104,7 +108,7 @@ impl Source {
         now: TimestampMs,
     ) -> Option<String> {
         let reported = groups.iter().filter_map(|group| self.coverage.get(group)?.archived);
-        // During an upgrade, a leader of the older release may have archived a group without a report.
+        // During an upgrade, a leader of the older release may have archived a raft group without a report.
         let reported = if self.do_all_nodes_report() { reported.min() } else { reported.max() };
         let end = reported.or_else(|| self.end_without_reports().filter(|_| !groups.is_empty()))?;
         let last_report = self.coverage.values().filter_map(|known| known.archived).max().unwrap_or(end);
@@ -153,18 +157,18 @@ impl Source {
 /// A log whose segments are read.
 pub(super) struct ReadLog<'a> {
     pub(super) saved: &'a SavedLog,
-    pub(super) reading: &'a Reading,
-    pub(super) until: Option<Until>,
+    pub(super) reading: &'a ReadProgress,
+    pub(super) until: Option<RestoreLimit>,
     /// The end of the copy before the ends of its open transactions.
     pub(super) end: Offset,
     pub(super) first_lost: Option<Offset>,
 }
 
 impl ReadLog<'_> {
-    pub(super) fn covered(&self) -> Covered {
+    pub(super) fn covered(&self) -> CoverageEnd {
         let offset = self.first_lost.unwrap_or(self.end);
         let last_record = self.reading.appended_below(offset);
-        Covered { offset, time_ms: last_record.max(self.empty_until()) }
+        CoverageEnd { offset, time_ms: last_record.max(self.empty_until()) }
     }
 
     /// The time until which the log had no wanted record behind the copy.
@@ -173,16 +177,16 @@ impl ReadLog<'_> {
             return None;
         }
         match self.until {
-            Some(Until::Time(time)) if self.has_reached_until() => Some(time),
-            Some(Until::Offset(_)) if self.has_reached_until() => None,
+            Some(RestoreLimit::Time(time)) if self.has_reached_until() => Some(time),
+            Some(RestoreLimit::Offset(_)) if self.has_reached_until() => None,
             Some(_) | None => self.saved.tail.empty_until,
         }
     }
 
     fn has_reached_until(&self) -> bool {
         let is_reached = |until| match until {
-            Until::Time(time) => Some(time) <= self.saved.tail.empty_until,
-            Until::Offset(offset) => offset <= self.end,
+            RestoreLimit::Time(time) => Some(time) <= self.saved.tail.empty_until,
+            RestoreLimit::Offset(offset) => offset <= self.end,
         };
         self.reading.stopped_at.is_some() || self.until.is_some_and(is_reached)
     }

@@ -1,11 +1,15 @@
-//! Restores the default settings of prefixes.
+//! Restores the default settings for prefixes of channel names.
 //!
-//! 1. Before any channel is created, it sets those that change no existing channel.
-//! 2. After the records, it tries the others again. The chains have now shown which channels an earlier attempt has
-//!    restored. These may change, because their sources had the same defaults.
-//! 3. Those channels got their retention as their own while the defaults were missing. Now they inherit it again.
+//! A default also applies to the channels that this cluster has already, and a restored retention could delete
+//! their records. So a restored default must not change a setting of such a channel:
 //!
-//! No step changes a value by which an existing channel removes records.
+//! 1. Before any channel is created, the restore sets the defaults that change no existing channel.
+//! 2. After the records, it tries the other defaults again. By now, comparing the chains (running hashes of the
+//!    logs) has shown which existing channels an earlier attempt has restored. These channels may change,
+//!    because their sources had the same defaults. But even for them, no default may change a setting that
+//!    removes records.
+//! 3. While the defaults were missing, the restored channels got their retention as settings of their own.
+//!    Now they inherit it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -109,7 +113,8 @@ impl<'a> Defaults<'a> {
 
             if found.iter().any(changes) {
                 obstacle = Some(channel.clone());
-                // A copy may only wait for the defaults that another channel keeps out.
+                // Name an unrelated channel if there is one. A restored channel may be in the way only because
+                // that channel blocks other defaults.
                 if !is_copy {
                     break;
                 }

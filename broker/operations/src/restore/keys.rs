@@ -1,10 +1,15 @@
-//! Finds the keys of a restore, and checks that the cluster can open them, before anything changes.
+//! Finds the encryption keys that a restore needs, and checks that the cluster can unwrap them, before the
+//! restore changes anything.
 //!
-//! A key may be in several catalogues and key files, and one that opens is enough. So an old backup needs only
-//! the newest master key, and neither a lost catalogue nor a lost key file costs a record.
+//! The key of a channel is stored only *wrapped*: encrypted with a master key of the nodes. Master keys are
+//! rotated, and objects get lost. But a channel key may be in several key files and archived catalogues
+//! (checkpoints of the cluster's metadata), and one copy that the cluster can unwrap is enough. So the newest
+//! master key also opens an old backup, if its channels took part in the rotation. A lost catalogue or key file
+//! costs no record while another copy of the key is left.
 //!
-//! The keys of the passwords take part in each rotation. If they open and those of a channel do not, that channel was deleted
-//! before a rotation, and may be erased on purpose. A restore of everything lists it as missing, and restores the others.
+//! The keys that protect passwords take part in each rotation. If the cluster can unwrap these keys but not the
+//! keys of a channel, that channel was deleted before a rotation, perhaps to make its records unreadable for
+//! good. A restore of everything lists such a channel as missing, and restores the other channels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +24,7 @@ use tidelog_wire::ids::{Generation, GroupId};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
 
 use super::plan::SavedChannel;
-use super::report::Restored;
+use super::report::RestoreReport;
 use super::source::Source;
 use crate::client::AdminClient;
 use crate::concurrently::each;
@@ -30,14 +35,14 @@ use crate::error::Result;
 const CHANNELS_AT_ONCE: usize = 16;
 
 /// The keys that a restore needs, each under all master keys that were found.
-struct Found {
+struct FoundKeys {
     /// The master keys of the nodes. `None` if they do not encrypt.
     given: Option<BTreeSet<MasterKeyId>>,
     listed: ListedKeys,
     wrapped: BTreeMap<Generation, Vec<WrappedKey>>,
 }
 
-impl Found {
+impl FoundKeys {
     fn of(&self, owner: Generation) -> &[WrappedKey] {
         self.wrapped.get(&owner).map(Vec::as_slice).unwrap_or_default()
     }
@@ -96,7 +101,7 @@ impl Source {
         channels: &mut Vec<SavedChannel>,
         is_all: bool,
         is_own: bool,
-        restored: &mut Restored,
+        restored: &mut RestoreReport,
     ) -> Result<Option<Arc<SourceKeys>>> {
         let given = client.call(typed::master_keys()).await?;
         // Then the catalogue is newer than all records.
@@ -130,16 +135,20 @@ impl Source {
         owners: &[Generation],
         given: Option<&BTreeSet<MasterKeyId>>,
         is_exact: bool,
-    ) -> Result<Found> {
+    ) -> Result<FoundKeys> {
         let listed = self.archive.listed_keys(None).await?;
         let read = |generation| self.keys_of(generation, listed.contains_key(&generation), is_exact);
         let generations = owners.to_vec();
         let wrapped = each(generations, CHANNELS_AT_ONCE, read).await?;
-        Ok(Found { given: given.cloned(), listed, wrapped: owners.iter().copied().zip(wrapped).collect() })
+        Ok(FoundKeys {
+            given: given.cloned(),
+            listed,
+            wrapped: owners.iter().copied().zip(wrapped).collect(),
+        })
     }
 
     /// Looks for the same keys under other master keys in all archived catalogues, the newest first.
-    async fn search_catalogues(&self, found: &mut Found) -> Result<()> {
+    async fn search_catalogues(&self, found: &mut FoundKeys) -> Result<()> {
         let mut checkpoints = self.archive.checkpoints().await?;
         checkpoints.retain(|stored| stored.group == GroupId::META);
         while found.lacks_keys()
@@ -150,7 +159,7 @@ impl Source {
                 bytes => bytes?,
             };
             let mut state = ArchivedState::default();
-            // That of a later release must not stop the restore of an older backup.
+            // A catalogue of a later release must not stop the restore of an older backup.
             if state.add(GroupId::META, &bytes).is_ok()
                 && let Some(catalogue) = &state.catalogue
             {

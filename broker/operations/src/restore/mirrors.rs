@@ -1,12 +1,20 @@
-//! Brings mirrors back, paused. No step reaches a source.
+//! Restores mirrors in the paused state, so that they can later continue their channels instead of copying
+//! them again.
 //!
-//! 1. A mirrored channel is created read-only, so no producer takes an offset of the source. Its transactions stay open,
-//!    because only the source knows their outcomes.
-//! 2. After its records and readers, the mirror adopts it.
-//! 3. Each log gets what it knew of its source. A halt or a doubt stays, and lost records are a new doubt.
-//! 4. The commits that the mirror had copied follow the source again.
+//! A *mirror* keeps read-only copies of the topics of another cluster, its *source*. That source may be lost
+//! too, so no step contacts it.
 //!
-//! Under another name, such a channel is an ordinary one.
+//! 1. A mirrored channel is created read-only, so that no producer takes an offset of the source. Its
+//!    transactions stay open, because only the source knows their outcomes.
+//! 2. After the channel's records and readers are restored, the restore links the channel to its mirror again.
+//! 3. Each log gets back the last known log end in the source, and the time at which it last had all records of
+//!    the source. A *halted* log, which the mirror could not continue, stays halted for the same reason. An
+//!    *unproven* log, which may have missed a tombstone of the source, stays unproven. A log also becomes
+//!    unproven if the restore has lost some of its records, or if no checkpoint has the log.
+//! 4. Offsets of consumer groups that the mirror had copied are marked as copied again, so that the mirror may
+//!    overwrite them with newer offsets of the source.
+//!
+//! A mirrored channel that is restored under another name becomes an ordinary channel.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,12 +27,13 @@ use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{Link, LogMode, Mirror, MirrorMarks};
 use tidelog_wire::ids::{Generation, LogId};
 
-use super::report::{Restored, RestoredLog};
+use super::report::{RestoreReport, RestoredLog};
 use crate::client::AdminClient;
 use crate::copy::Scope;
 use crate::error::Result;
 
-/// The link of a channel that returns as a copy if it is restored as `name`.
+/// The link of a channel to its mirror. `None` unless the channel is mirrored again when it is restored as
+/// `name`.
 pub(super) fn link<'a>(state: &'a ArchivedState, generation: Generation, name: &str) -> Option<&'a Link> {
     let catalogue = state.catalogue.as_ref()?;
     let channel = catalogue.channel_of(generation).filter(|channel| channel.name == name)?;
@@ -43,7 +52,7 @@ pub(super) async fn restore(
     state: &ArchivedState,
     scope: Scope,
     proven: &BTreeSet<String>,
-    restored: &mut Restored,
+    restored: &mut RestoreReport,
 ) -> Result<()> {
     let is_new_cluster = scope.is_all && !scope.is_own;
     let mirrors: Vec<_> = state.catalogue.as_ref().map(Catalogue::mirrors).into_iter().flatten().collect();

@@ -1,8 +1,9 @@
 //! Chooses the channels of a restore, and the segments of each log.
 //!
-//! A backup lists its logs. For the newest state, the catalogue may be older than the segments and the other
-//! checkpoints. So every log in the archive is restored or named: one that the catalogue does not know is
-//! missing, and a deleted one is left out.
+//! A backup lists its logs. The newest state of an archive has no such list, and its catalogue (the saved list
+//! of channels) may be older than the segments and the other checkpoints. No log may be overlooked, so a
+//! restore of everything names each channel with archived records that it does not restore. A channel that is
+//! newer than the catalogue is named as missing. A deleted channel and the audit log are named as left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,17 +14,17 @@ use tidelog_state::archived::Extent;
 use tidelog_state::audit::is_audit_log;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition};
 
-use super::Until;
+use super::RestoreLimit;
 use super::coverage::Tail;
-use super::report::Restored;
+use super::report::RestoreReport;
 use super::source::Source;
-use super::transactions::Recorded;
+use super::transactions::CheckpointTransactions;
 use crate::copy::{SourceKeys, Template};
 use crate::error::{OperationError, Result};
 
 /// The channels that the operator wants. The default is all that the cluster had.
 #[derive(Debug, Default)]
-pub struct Wanted {
+pub struct ChannelSelection {
     /// Only these, also if they were deleted.
     pub channels: Vec<String>,
     /// Only the one with this generation.
@@ -59,7 +60,7 @@ pub(super) struct SavedLog {
     pub(super) closed_at: Option<Offset>,
     pub(super) tail: Tail,
     pub(super) stored: StoredLog,
-    pub(super) recorded: Recorded,
+    pub(super) recorded: CheckpointTransactions,
 }
 
 /// A channel that the archive has a trace of.
@@ -71,7 +72,7 @@ struct ChannelTrace {
     has_segments: bool,
 }
 
-impl Wanted {
+impl ChannelSelection {
     pub(super) const fn is_all(&self) -> bool {
         self.channels.is_empty() && self.generation.is_none()
     }
@@ -85,8 +86,8 @@ impl SavedLog {
     }
 
     /// The offsets below the start that `until` may want.
-    pub(super) fn removed_before(&self, until: Until) -> Option<Range<Offset>> {
-        let end = if let Until::Offset(offset) = until { offset.min(self.start) } else { self.start };
+    pub(super) fn removed_before(&self, until: RestoreLimit) -> Option<Range<Offset>> {
+        let end = if let RestoreLimit::Offset(offset) = until { offset.min(self.start) } else { self.start };
         Some(self.first_ever..end).filter(|removed| !removed.is_empty())
     }
 
@@ -102,10 +103,10 @@ impl Source {
     /// the channels of the archive's cluster, if that still runs.
     pub(super) async fn plan(
         &self,
-        wanted: &Wanted,
-        until: Option<Until>,
+        wanted: &ChannelSelection,
+        until: Option<RestoreLimit>,
         existing: Option<&BTreeSet<Generation>>,
-        restored: &mut Restored,
+        restored: &mut RestoreReport,
     ) -> Result<Vec<SavedChannel>> {
         let pieces =
             if self.backup.is_some() { PieceBytes::new() } else { self.archive.piece_bytes(None).await? };
@@ -196,7 +197,7 @@ impl Source {
         channel: &ChannelTrace,
         is_all: bool,
         is_outdated: bool,
-        restored: &mut Restored,
+        restored: &mut RestoreReport,
     ) {
         let is_known = self.backup.is_some()
             || self.state.catalogue.as_ref().is_some_and(|catalogue| catalogue.was_minted(generation));
@@ -274,9 +275,9 @@ impl Source {
         self.state.catalogue.as_ref().and_then(|catalogue| catalogue.first_ever(log)).unwrap_or_default()
     }
 
-    fn recorded(&self, log: LogId) -> Recorded {
+    fn recorded(&self, log: LogId) -> CheckpointTransactions {
         let transactions = self.state.positions.iter().find_map(|group| group.in_logs.get(&log));
-        Recorded {
+        CheckpointTransactions {
             end: self.state.logs.get(&log).map_or(Offset::ZERO, |extent| extent.end),
             transactions: transactions.cloned().unwrap_or_default(),
             is_used: self.has_transactions(),
@@ -292,7 +293,10 @@ fn shows_end(logs: &[SavedLog]) -> bool {
 }
 
 /// The generations that the operator wants.
-fn choose(found: &BTreeMap<Generation, ChannelTrace>, wanted: &Wanted) -> Result<BTreeSet<Generation>> {
+fn choose(
+    found: &BTreeMap<Generation, ChannelTrace>,
+    wanted: &ChannelSelection,
+) -> Result<BTreeSet<Generation>> {
     if wanted.is_all() {
         return Ok(found
             .iter()
@@ -329,7 +333,7 @@ fn choose(found: &BTreeMap<Generation, ChannelTrace>, wanted: &Wanted) -> Result
 }
 
 /// Names the archived records of a log that are not in its chosen history.
-fn note_unused(channel: &str, saved: &SavedLog, pieces: &PieceBytes, restored: &mut Restored) {
+fn note_unused(channel: &str, saved: &SavedLog, pieces: &PieceBytes, restored: &mut RestoreReport) {
     let log = saved.log;
     let place = format!("channel `{channel}`, partition {}", saved.log.partition);
     let others = saved.stored.segments.iter().filter(|other| {

@@ -1,23 +1,24 @@
-//! Turns the downloaded segments of one log into the steps of its copy.
+//! Reads the downloaded segments of one log, and turns them into the batches and gaps that a restore appends.
 //!
-//! Lost records become offsets without records, as after a compaction, so all later ones keep their offsets.
-//! Behind such a gap, the copy has other chains than the source. So nobody takes it for a whole copy, not even a
-//! repeated restore. A loss at the end leaves no gap: the log just ends earlier.
+//! Segments may be lost or damaged, but all later records must keep their offsets. So lost records become a
+//! gap: offsets without records, as after a compaction. After such a gap, the copy's chain (the running hash of
+//! its history) differs from the source's chain. So nobody takes it for a complete copy, not even a repeated
+//! restore. A loss at the end leaves no gap: the log just ends earlier.
 //!
-//! The first offsets of a gap get the ends of all open transactions ([`super::transactions`]). If it has too few, the next
-//! batches count as lost, too.
+//! The first offsets of a gap get the control batches that end all open transactions
+//! ([`super::transactions`]). If the gap has too few offsets for them, the next batches count as lost, too.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
 use tidelog_archive::Manifest;
-use tidelog_engine::offline::{self, Dumped, Durability, LogFiles, SegmentPath};
+use tidelog_engine::offline::{self, DumpItem, Durability, LogFiles, SegmentPath};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::batch::{BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Chain, ClusterId, Offset, TimestampMs};
 
-use super::Until;
+use super::RestoreLimit;
 use super::plan::SavedLog;
 use super::transactions::Tracker;
 use crate::copy::{History, Step, pipe};
@@ -28,7 +29,7 @@ const GAP_MAX: u64 = 1 << 30;
 
 /// How far a log is read.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct ReadProgress {
     /// The end of the copy.
     pub(super) history: History,
     /// The offsets that the archive has delivered, in order.
@@ -52,13 +53,13 @@ pub(super) struct Reading {
     is_broken: bool,
     known: Option<(Offset, Chain)>,
     ends_at_known: bool,
-    until: Option<Until>,
+    until: Option<RestoreLimit>,
 }
 
 type Flow = Result<ControlFlow<()>, String>;
 
-impl Reading {
-    pub(super) fn new(saved: &SavedLog, until: Option<Until>) -> Self {
+impl ReadProgress {
+    pub(super) fn new(saved: &SavedLog, until: Option<RestoreLimit>) -> Self {
         let (end, chain) = saved.begin();
         let &SavedLog { known, ends_at_known, .. } = saved;
         let history = History { end, chain };
@@ -152,7 +153,7 @@ impl Reading {
 
         self.read_before = if self.stopped_at.is_some() { self.ahead } else { self.history.end };
         let mut failed = None;
-        let mut take = |dumped: Dumped<'_>| {
+        let mut take = |dumped: DumpItem<'_>| {
             self.take(dumped, steps).unwrap_or_else(|why| {
                 failed = Some(why);
                 ControlFlow::Break(())
@@ -162,9 +163,9 @@ impl Reading {
         failed.map_or(Ok(()), |why| Err(OperationError::BadSource { path: path.to_path_buf(), why }))
     }
 
-    fn take(&mut self, dumped: Dumped<'_>, steps: &pipe::Sender) -> Flow {
+    fn take(&mut self, dumped: DumpItem<'_>, steps: &pipe::Sender) -> Flow {
         match dumped {
-            Dumped::Batch { appended, bytes, chain, .. } => {
+            DumpItem::Batch { appended, bytes, chain, .. } => {
                 let batch = StoredBatch::parse(bytes, BatchLimits::CAP).map_err(|error| error.to_string())?;
                 let offsets =
                     batch.base_offset().zip(batch.last_offset()).map(|(base, last)| base..last.plus(1));
@@ -178,7 +179,7 @@ impl Reading {
 
                 self.is_other_history |=
                     self.known.is_some_and(|(end, _)| offsets.start < end && end < offsets.end);
-                let is_late = matches!(self.until, Some(Until::Time(time)) if appended >= time);
+                let is_late = matches!(self.until, Some(RestoreLimit::Time(time)) if appended >= time);
                 if is_late || self.limit().is_some_and(|limit| offsets.end > limit) {
                     self.split = self
                         .limit()
@@ -192,7 +193,7 @@ impl Reading {
                 self.note_appended(end, appended);
                 flow
             }
-            Dumped::Removed { offsets, chain } => {
+            DumpItem::Removed { offsets, chain } => {
                 let offsets = offsets.start.max(self.read_before)..offsets.end;
                 if offsets.is_empty() {
                     return Ok(self.pass_repeated(offsets.end, chain));
@@ -212,7 +213,7 @@ impl Reading {
                 self.send(offsets.start..end, None, chain, steps)
             }
             // The next batch shows which offsets are lost.
-            Dumped::Damage(_) => Ok(ControlFlow::Continue(())),
+            DumpItem::Damage(_) => Ok(ControlFlow::Continue(())),
         }
     }
 
@@ -225,7 +226,7 @@ impl Reading {
 
     /// The offset at which the copy ends at the latest.
     fn limit(&self) -> Option<Offset> {
-        let until = if let Some(Until::Offset(offset)) = self.until { Some(offset) } else { None };
+        let until = if let Some(RestoreLimit::Offset(offset)) = self.until { Some(offset) } else { None };
         until.into_iter().chain(self.known.filter(|_| self.ends_at_known).map(|(end, _)| end)).min()
     }
 
@@ -237,7 +238,8 @@ impl Reading {
         self.look_ahead(offsets, batch)
     }
 
-    /// Shows the open transactions what follows the copy.
+    /// Passes a batch behind the end of the copy to the tracker, because that batch may commit an open
+    /// transaction.
     fn look_ahead(&mut self, offsets: Range<Offset>, batch: Option<&StoredBatch>) -> ControlFlow<()> {
         let is_newer = self.ends_at_known && self.known.is_some_and(|(end, _)| offsets.end > end);
         if is_newer || offsets.start != self.ahead {

@@ -1,4 +1,6 @@
-//! The result of a restore. It is complete only if nothing is known to be missing.
+//! The result of a restore, which tells the operator what is back and what is missing.
+//!
+//! A restore counts as complete only if nothing is known to be missing.
 
 use std::ops::Range;
 
@@ -6,16 +8,16 @@ use serde::Serialize;
 use tidelog_archive::{ArchiveId, BackupName};
 use tidelog_wire::ids::{LogId, NodeId, Offset, TimestampMs};
 
-use super::coverage::Covered;
-use super::transactions::Ended;
-use crate::copy::{Copied, Positioned, RestoredAccess};
+use super::coverage::CoverageEnd;
+use super::transactions::EndedTransactions;
+use crate::copy::{CopiedLog, CopiedPositions, RestoredAccess};
 use crate::error::{OperationError, Result};
 use crate::ranges::Ranges;
 
 /// What a restore has done, and what it lacks.
 #[derive(Debug, Default, Serialize)]
 #[expect(missing_docs, reason = "the names explain the other fields")]
-pub struct Restored {
+pub struct RestoreReport {
     pub cluster: String,
     pub backup: Option<String>,
     pub complete: bool,
@@ -33,7 +35,7 @@ pub struct Restored {
     /// Why a reader may continue behind records whose results are not restored.
     pub may_lack_results: Option<&'static str>,
     #[serde(flatten)]
-    pub positions: Positioned,
+    pub positions: CopiedPositions,
     #[serde(flatten)]
     pub access: RestoredAccess,
 }
@@ -43,7 +45,7 @@ pub struct Restored {
 #[expect(missing_docs, reason = "the names explain the other fields")]
 pub struct Transactions {
     #[serde(flatten)]
-    pub ended: Ended,
+    pub ended: EndedTransactions,
     pub may_be_torn: Option<&'static str>,
 }
 
@@ -64,7 +66,7 @@ pub struct RestoredLog {
     /// Chain at the end, on all compared nodes. It is that of the archive, unless records are lost or newly encrypted.
     pub chain: String,
     pub compared: Vec<NodeId>,
-    pub covered: Covered,
+    pub covered: CoverageEnd,
     /// Offsets that the cluster had, and the archive cannot deliver.
     pub lost: Ranges,
     /// Offsets that retention or a trim has removed since. For a backup: only from the copy, during the restore.
@@ -75,11 +77,11 @@ pub struct RestoredLog {
     pub(super) wants_newest: bool,
     /// `None` if the command has read no batch of a transaction.
     #[serde(skip)]
-    pub(super) ended: Option<Ended>,
-    /// See [`Copied::lost`].
+    pub(super) ended: Option<EndedTransactions>,
+    /// See [`CopiedLog::lost`].
     #[serde(skip)]
     pub(super) lacking: Vec<Range<Offset>>,
-    /// See [`Copied::compacted_to`].
+    /// See [`CopiedLog::compacted_to`].
     #[serde(skip)]
     pub(super) compacted_to: Offset,
 }
@@ -90,15 +92,15 @@ fn as_text<S: serde::Serializer>(log: &LogId, out: S) -> Result<S::Ok, S::Error>
 
 impl RestoredLog {
     /// Where the cursors and commits of its source go.
-    pub(super) fn position(&self) -> (LogId, Copied) {
+    pub(super) fn position(&self) -> (LogId, CopiedLog) {
         let Self { log, offsets: [start, end], compacted_to, .. } = *self;
         let channel = self.channel.clone();
         let lost = self.lacking.clone();
-        (self.from, Copied { channel, log, offsets: start..end, lost, compacted_to })
+        (self.from, CopiedLog { channel, log, offsets: start..end, lost, compacted_to })
     }
 }
 
-impl Restored {
+impl RestoreReport {
     pub(super) fn new(cluster: ArchiveId, backup: Option<&BackupName>) -> Self {
         Self { cluster: cluster.to_string(), backup: backup.map(ToString::to_string), ..Self::default() }
     }
@@ -119,7 +121,7 @@ impl Restored {
         }
     }
 
-    pub(super) fn set_positions(&mut self, positions: Positioned) {
+    pub(super) fn set_positions(&mut self, positions: CopiedPositions) {
         self.missing.extend(positions.failed_groups.iter().cloned());
         self.positions = positions;
     }
@@ -144,10 +146,11 @@ impl Restored {
         let others = self.missing.len();
         self.complete = gaps == 0 && others == 0;
 
-        let ended = self.partitions.iter().filter_map(|log| log.ended).reduce(|sum, more| Ended {
-            committed: sum.committed + more.committed,
-            aborted: sum.aborted + more.aborted,
-        });
+        let ended =
+            self.partitions.iter().filter_map(|log| log.ended).reduce(|sum, more| EndedTransactions {
+                committed: sum.committed + more.committed,
+                aborted: sum.aborted + more.aborted,
+            });
 
         // Users, permissions and quotas are no part of a transaction.
         let lacks_data = gaps > 0 || others > self.access.failed_access.len();
@@ -159,7 +162,7 @@ impl Restored {
 
         let readers = self.positions.cursors + self.positions.consumer_groups + queues.share_groups;
         self.may_lack_results = may_be_torn.filter(|_| readers > 0);
-        let ended = ended.or(has_transactions.then(Ended::default));
+        let ended = ended.or(has_transactions.then(EndedTransactions::default));
         self.transactions = ended.map(|ended| Transactions { ended, may_be_torn });
     }
 

@@ -1,8 +1,10 @@
-//! The archive of a cluster, as a source: the state in the checkpoints of its groups, and the stored logs.
+//! Reads the archive of a cluster for a restore: the state in the checkpoints of its raft groups, and the
+//! stored logs.
 //!
-//! If a checkpoint is lost, an older one of its group takes its place, and the result says so. A newer one would
-//! have cursors and offsets beyond the point of the backup, so its consumers would skip records. For the child of a split, the
-//! older one may be that of an ancestor.
+//! A checkpoint may be lost. Then an older checkpoint of the same raft group takes its place, and the result
+//! says so. A newer checkpoint would have cursors and offsets beyond the point of the backup, so consumers
+//! would skip records. If the raft group got its logs from another raft group in a split, the older checkpoint
+//! may belong to that raft group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +14,7 @@ use tidelog_state::archived::ArchivedState;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term, TimestampMs};
 
-use super::report::Restored;
+use super::report::RestoreReport;
 use crate::error::{OperationError, Result};
 
 /// The last entries of the checkpoints to read. A backup has up to two of a data group: for its readers, and for its logs.
@@ -27,7 +29,8 @@ pub(super) struct Source {
     pub(super) backup: Option<Backup>,
     /// What the nodes have reported. Empty for a backup.
     pub(super) coverage: Coverage,
-    /// For each group, the last entry of the newest checkpoint that the store lists, and of the one that is read.
+    /// For each raft group, the last entry of the newest checkpoint that the store lists, and of the one that
+    /// is read.
     pub(super) listed_at: BTreeMap<GroupId, (Term, RaftIndex)>,
     pub(super) read_at: BTreeMap<GroupId, (Term, RaftIndex)>,
 }
@@ -38,7 +41,7 @@ impl Source {
         archive: Archive,
         backup: Option<&BackupName>,
         now: TimestampMs,
-        restored: &mut Restored,
+        restored: &mut RestoreReport,
     ) -> Result<Self> {
         // The reports first. The cluster may still run, and then the store lists their checkpoints or newer ones.
         let coverage = if backup.is_some() { Coverage::new() } else { archive.coverage().await? };
@@ -78,7 +81,11 @@ impl Source {
         backup.is_partial.then_some("the backup has only some channels")
     }
 
-    async fn read_newest(&mut self, checkpoints: &[StoredCheckpoint], restored: &mut Restored) -> Result<()> {
+    async fn read_newest(
+        &mut self,
+        checkpoints: &[StoredCheckpoint],
+        restored: &mut RestoreReport,
+    ) -> Result<()> {
         let mut points = points_of(checkpoints);
         points.insert((GroupId::META, Term::default(), RaftIndex::ZERO));
         // The manifest of a backup also proves that a checkpoint has existed.
@@ -101,7 +108,7 @@ impl Source {
         name: &BackupName,
         checkpoints: &[StoredCheckpoint],
         now: TimestampMs,
-        restored: &mut Restored,
+        restored: &mut RestoreReport,
     ) -> Result<()> {
         let why = match self.archive.backup(name).await {
             Ok(Some(backup)) => {
@@ -142,7 +149,7 @@ impl Source {
         &mut self,
         points: &Points,
         checkpoints: &[StoredCheckpoint],
-        restored: &mut Restored,
+        restored: &mut RestoreReport,
     ) -> Result<()> {
         for (group, term, index) in points {
             let up_to = EntryId { term: *term, index: *index };
@@ -188,12 +195,13 @@ impl Source {
         Ok(())
     }
 
-    /// Notes the groups of which the archive has no trace: those of the catalogue, and children that are newer.
+    /// Notes the raft groups of which the archive has no trace: those of the catalogue, and children that are
+    /// newer.
     async fn read_unknown_groups(
         &mut self,
         points: &Points,
         checkpoints: &[StoredCheckpoint],
-        restored: &mut Restored,
+        restored: &mut RestoreReport,
     ) -> Result<()> {
         let catalogue = self.state.catalogue.as_ref();
         let mut groups = catalogue.map(Catalogue::groups_in_use).unwrap_or_default();
@@ -216,7 +224,7 @@ fn points_of<'a>(checkpoints: impl IntoIterator<Item = &'a StoredCheckpoint>) ->
     checkpoints.into_iter().map(|stored| (stored.group, stored.term, stored.index)).collect()
 }
 
-/// The newest `count` points of each group.
+/// The newest `count` points of each raft group.
 fn newest(points: &Points, count: usize) -> Points {
     let sorted: Vec<_> = points.iter().copied().collect();
     sorted
@@ -234,6 +242,6 @@ pub(super) fn contents_of(group: GroupId) -> String {
     if group == GroupId::META {
         "the list of channels, their settings, users and permissions".to_owned()
     } else {
-        format!("the cursors, consumer groups and ends of partitions in group {group}")
+        format!("the cursors, consumer groups and ends of partitions in raft group {group}")
     }
 }

@@ -1,15 +1,19 @@
-//! Ends the transactions that a restore has copied without their end. No producer and no timer would do that.
+//! Ends the transactions that a restore has copied without their commit or abort.
+//!
+//! No producer and no timer of the new cluster would end them, so they would block readers of committed
+//! records forever.
 //!
 //! | the transaction is open | it is committed if | otherwise |
 //! |---|---|---|
-//! | at the end of the copy, or before lost records | the checkpoint proves its commit | it is aborted |
-//! | at `--until` | its next batch in the archive is a commit, decided before that time | it is aborted |
+//! | at the end of the copy, or before lost records | the checkpoint proves its commit, and the restore has no `--until` | it is aborted |
+//! | where `--until` ends the copy | its next batch in the archive is a commit. If `--until` is a time, the commit must be decided before it | it is aborted |
 //!
-//! So no aborted record becomes visible. The ends before lost records matter for that: a log takes a transaction for
-//! committed if a later control batch has passed it, and the abort may be among the lost records.
+//! So no aborted record becomes visible. This is also why transactions must end before lost records. Their
+//! abort may be among the lost records, and a log takes a transaction for committed once a later control
+//! batch has passed it.
 //!
-//! Each end is a control batch that depends only on the archive. It is copied like every other batch, so a repeated
-//! restore finds it by its chain, and ends nothing twice.
+//! Each end is a control batch that depends only on the archive. It is copied like every other batch. So a
+//! repeated restore recognizes it by its chain (the running hash of the log), and ends no transaction twice.
 //!
 //! Not here: why a backup tears no transaction (`crate::backup`).
 
@@ -22,11 +26,11 @@ use tidelog_wire::batch::{Batch, StoredBatch};
 use tidelog_wire::ids::{Offset, ProducerId, TimestampMs};
 use tidelog_wire::records::{ControlRecord, TransactionEnd};
 
-use super::Until;
+use super::RestoreLimit;
 
 /// What the archived checkpoint says about the transactions of a log.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Recorded {
+pub(super) struct CheckpointTransactions {
     /// The log end in the checkpoint. 0 without one.
     pub(super) end: Offset,
     pub(super) transactions: LogTransactions,
@@ -37,7 +41,7 @@ pub(super) struct Recorded {
 /// The transactions that a restore has ended. One counts once for each of its partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[expect(missing_docs, reason = "the names explain the fields")]
-pub struct Ended {
+pub struct EndedTransactions {
     pub committed: usize,
     pub aborted: usize,
 }
@@ -45,8 +49,8 @@ pub struct Ended {
 /// Follows the transactions of one log through its copy.
 #[derive(Debug)]
 pub(super) struct Tracker {
-    recorded: Recorded,
-    until: Option<Until>,
+    recorded: CheckpointTransactions,
+    until: Option<RestoreLimit>,
     /// The transactions of the copy.
     copy: LogTransactions,
     /// The time of its last batch in a transaction.
@@ -56,10 +60,10 @@ pub(super) struct Tracker {
     /// Of the transactions that are open at `--until`: those whose next batch is still unknown, and those to commit.
     undecided: BTreeSet<ProducerId>,
     to_commit: BTreeSet<ProducerId>,
-    pub(super) ended: Ended,
+    pub(super) ended: EndedTransactions,
 }
 
-impl Recorded {
+impl CheckpointTransactions {
     /// Whether the transaction of `producer` that has a batch at `base` was committed before the checkpoint.
     fn is_committed(&self, producer: ProducerId, base: Offset) -> bool {
         let outcomes = self.transactions.outcomes(self.end);
@@ -70,7 +74,7 @@ impl Recorded {
 }
 
 impl Tracker {
-    pub(super) fn new(recorded: Recorded, until: Option<Until>) -> Self {
+    pub(super) fn new(recorded: CheckpointTransactions, until: Option<RestoreLimit>) -> Self {
         let copy = Default::default();
         let undecided = Default::default();
         let to_commit = Default::default();
@@ -129,7 +133,7 @@ impl Tracker {
         let producer = ProducerId(batch.header().producer_id);
         let is_commit = |record: ControlRecord| record.end == TransactionEnd::Committed;
         // The time of a control batch is that of the decision, so it is the same in all logs.
-        let is_late = matches!(self.until, Some(Until::Time(time)) if batch.max_timestamp() >= time);
+        let is_late = matches!(self.until, Some(RestoreLimit::Time(time)) if batch.max_timestamp() >= time);
         if self.undecided.remove(&producer)
             && ControlRecord::of(batch.bytes()).is_some_and(is_commit)
             && !is_late
@@ -172,13 +176,13 @@ impl Tracker {
 mod tests {
     use tidelog_wire::batch::{Codec, ProducerStamp};
     use tidelog_wire::ids::ProducerEpoch;
-    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+    use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
     use super::*;
 
     fn records(producer: i64) -> Batch {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-        assert_eq!(builder.push(TimestampMs(1), None, None, &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(TimestampMs(1), None, None, &[]), Ok(PushOutcome::Taken));
         let stamp = ProducerStamp { id: ProducerId(producer), epoch: 0, first_sequence: 0 };
         builder.build(Some(stamp)).unwrap().in_transaction()
     }
@@ -198,7 +202,8 @@ mod tests {
     #[test]
     fn the_time_of_the_decision_counts_for_until() {
         for (decided, end) in [(99, TransactionEnd::Committed), (100, TransactionEnd::Aborted)] {
-            let mut tracker = Tracker::new(Recorded::default(), Some(Until::Time(TimestampMs(100))));
+            let mut tracker =
+                Tracker::new(CheckpointTransactions::default(), Some(RestoreLimit::Time(TimestampMs(100))));
             tracker.note(Offset(0), &records(7).into());
             tracker.stop();
             tracker.look_at(&records(8).into());
@@ -215,7 +220,8 @@ mod tests {
     fn an_open_transaction_is_aborted_although_the_commit_before_it_is_gone() {
         let mut transactions = LogTransactions::default();
         transactions.note(Offset(2), TransactionStep::Records(ProducerEpoch { id: ProducerId(7), epoch: 0 }));
-        let mut tracker = Tracker::new(Recorded { end: Offset(3), transactions, is_used: true }, None);
+        let mut tracker =
+            Tracker::new(CheckpointTransactions { end: Offset(3), transactions, is_used: true }, None);
         tracker.note(Offset(0), &records(7).into());
         tracker.note(Offset(2), &records(7).into());
         let control = ControlRecord::of(tracker.end_oldest(Offset(3)).unwrap().bytes()).unwrap();
@@ -224,8 +230,10 @@ mod tests {
 
     #[test]
     fn skipped_segments_hide_open_transactions_until_a_control_batch_or_the_checkpoint_has_passed_them() {
-        let mut tracker =
-            Tracker::new(Recorded { end: Offset(50), is_used: true, ..Recorded::default() }, None);
+        let mut tracker = Tracker::new(
+            CheckpointTransactions { end: Offset(50), is_used: true, ..CheckpointTransactions::default() },
+            None,
+        );
         assert!(!tracker.skip_to(Offset(51)) && tracker.skip_to(Offset(20)));
         tracker.note(Offset(20), &commit(7, 19, 1).into());
         assert!(!tracker.knows_all(Offset(49)) && tracker.knows_all(Offset(50)));

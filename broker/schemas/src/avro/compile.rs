@@ -1,10 +1,13 @@
-//! Turns the texts of an Avro schema into the types that the decoder walks.
+//! Turns the texts of an Avro schema and of its references into the types that the decoder walks.
 //!
-//! 1. `prune` checks the limits, and removes all that decoding does not need, such as defaults. Writers accept
-//!    defaults and names that the specification forbids, and their records must be readable.
-//! 2. The library parses all texts as the fields of one record. Each follows its references, so the depth of a
-//!    single text, which `serde_json` limits, bounds the recursion.
-//! 3. `Types` replaces names with indexes.
+//! A schema may be hostile. It may also break the specification: writers accept forbidden defaults and names,
+//! and their records must still be readable.
+//!
+//! 1. `prune` checks the limits, and removes everything that decoding does not need, such as defaults.
+//! 2. The library parses all texts as the fields of one record. Each text comes after the texts that it refers
+//!    to, so the library never follows a reference into an unparsed text. Thus the depth of a single text,
+//!    which `serde_json` limits, bounds the recursion.
+//! 3. `Types` replaces the names of types with indexes.
 
 use std::collections::BTreeMap;
 use std::sync::Once;

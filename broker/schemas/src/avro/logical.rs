@@ -1,4 +1,7 @@
-//! The logical types of Avro as text: exact decimals, and times in ISO 8601.
+//! Writes the logical types of Avro as text that people can read.
+//!
+//! Avro stores decimals and times as bare bytes and numbers. Here decimals become exact digits, and times
+//! become ISO 8601.
 
 use apache_avro::{BigDecimal, Decimal};
 use jiff::tz::Offset;
@@ -7,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::{array, bytes};
 use crate::error::{DecodeError, mismatch};
 use crate::framing::zigzag;
-use crate::json::{Json, Written};
+use crate::json::{Json, WriteResult};
 use crate::limits::DECIMAL_MAX;
 
 pub(super) const MICROSECOND_NS: i64 = 1_000;
@@ -24,7 +27,7 @@ pub(super) enum Time {
 
 impl Time {
     /// A number outside of the calendar stays a number. Programs use such numbers for "never".
-    pub(super) fn write(self, number: i64, unit_ns: i64, json: &mut Json) -> Written {
+    pub(super) fn write(self, number: i64, unit_ns: i64, json: &mut Json) -> WriteResult {
         match self.text(number, unit_ns) {
             Some(text) => json.value(text),
             None => json.value(number),

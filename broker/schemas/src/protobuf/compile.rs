@@ -1,9 +1,13 @@
-//! Turns the texts of a Protobuf schema into descriptors. It opens no file.
+//! Turns the texts of a Protobuf schema and of its references into descriptors.
+//!
+//! The texts come from a registry, and may be hostile. So an import never opens a file, and each step has
+//! limits:
 //!
 //! 1. `protox` parses each text, and limits the nesting of messages.
-//! 2. `Pruner` checks our limits, and removes all that decoding does not need: options, defaults and services. So
-//!    no option is ever interpreted, and an import that only declares options may be missing.
-//! 3. `prost-reflect` resolves the names. Each file follows its references, so imports need no recursion.
+//! 2. `Pruner` checks our limits, and removes everything that decoding does not need: options, defaults and
+//!    services. So no option is ever interpreted, and an import that only declares options may be missing.
+//! 3. `prost-reflect` resolves the names. Each file comes after the files that it imports, so imports need no
+//!    recursion.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,12 @@
-//! Decodes one message of a known type to the standard JSON, with the field names of the schema.
+//! Decodes one Protobuf message of a known type to the standard JSON, with the field names of the schema.
 //!
-//! 1. `check` walks the bytes without allocating. It refuses unknown fields, which JSON would hide, and a message
-//!    that is too deep or would need too much memory.
+//! The library alone is not enough. Its JSON hides unknown fields, has maps in a random order, and fails for
+//! an `Any` of an unknown type. A hostile message could also take too much memory. So there are three steps:
+//!
+//! 1. `check` walks the bytes without allocating. It refuses unknown fields, and a message that is too deep
+//!    or would need too much memory.
 //! 2. The library decodes the bytes.
-//! 3. `Writer` writes the JSON. The library's own JSON has maps in a random order, and fails for an `Any` of an
-//!    unknown type. So the library writes only the other well-known types.
+//! 3. `Writer` writes the JSON. The library writes only the well-known types other than `Any`.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +20,7 @@ use super::compile::WELL_KNOWN;
 use super::map_entry;
 use crate::error::{DecodeError, mismatch};
 use crate::framing::{take, varint};
-use crate::json::{Json, TOO_DEEP, Written};
+use crate::json::{Json, TOO_DEEP, WriteResult};
 use crate::limits::{DEPTH_MAX, MESSAGE_MEMORY_BYTES_MAX};
 
 /// Estimated memory of a decoded value, and that of a message without its values.
@@ -34,7 +36,7 @@ pub(super) fn decode(of: &MessageDescriptor, payload: &[u8]) -> Result<String, D
 
 struct Writer {
     json: Json,
-    /// Of the message, and of those in its fields of the type `Any`.
+    /// Estimated memory of the message, and of the messages in its fields of the type `Any`.
     memory_bytes: usize,
 }
 
@@ -46,7 +48,7 @@ impl Writer {
         DynamicMessage::decode(of.clone(), bytes).map_err(mismatch)
     }
 
-    fn reserve(&mut self, bytes: usize) -> Written {
+    fn reserve(&mut self, bytes: usize) -> WriteResult {
         self.memory_bytes = self.memory_bytes.saturating_add(bytes);
         if self.memory_bytes > MESSAGE_MEMORY_BYTES_MAX {
             return Err(DecodeError::Limit(MESSAGE_MEMORY_BYTES_MAX, "bytes of memory"));
@@ -54,8 +56,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends with the bytes, or with a group. The library stops at a misplaced end of a group, too.
-    fn check(&mut self, of: &MessageDescriptor, rest: &mut &[u8], depth: usize) -> Written {
+    /// Stops at the end of the bytes, or at the end marker of a Protobuf group. The library stops at a
+    /// misplaced end marker, too.
+    fn check(&mut self, of: &MessageDescriptor, rest: &mut &[u8], depth: usize) -> WriteResult {
         if depth > DEPTH_MAX {
             return Err(TOO_DEEP);
         }
@@ -99,7 +102,7 @@ impl Writer {
         Ok(())
     }
 
-    fn skip(&mut self, wire_type: WireType, rest: &mut &[u8]) -> Written {
+    fn skip(&mut self, wire_type: WireType, rest: &mut &[u8]) -> WriteResult {
         self.reserve(VALUE_BYTES)?;
         match wire_type {
             WireType::Varint => varint(rest).map(drop),
@@ -110,7 +113,7 @@ impl Writer {
         }
     }
 
-    fn message(&mut self, message: &DynamicMessage) -> Written {
+    fn message(&mut self, message: &DynamicMessage) -> WriteResult {
         let of = message.descriptor();
         match (is_well_known(&of), of.name()) {
             (true, "Any") => self.json.open(b'{').and_then(|()| self.any(message))?,
@@ -121,7 +124,7 @@ impl Writer {
     }
 
     /// The content stays bytes if the schema lacks its type.
-    fn any(&mut self, message: &DynamicMessage) -> Written {
+    fn any(&mut self, message: &DynamicMessage) -> WriteResult {
         let any: Any = message.transcode_to().map_err(mismatch)?;
         self.json.key("@type")?;
         self.json.value(any.type_url.as_str())?;
@@ -137,7 +140,7 @@ impl Writer {
         self.fields(&content)
     }
 
-    fn fields(&mut self, message: &DynamicMessage) -> Written {
+    fn fields(&mut self, message: &DynamicMessage) -> WriteResult {
         for (field, value) in message.fields() {
             self.json.key(field.name())?;
             let Some((of, entries)) = as_map(&field, value) else {
@@ -158,7 +161,7 @@ impl Writer {
         Ok(())
     }
 
-    fn value(&mut self, value: &Value, kind: &Kind) -> Written {
+    fn value(&mut self, value: &Value, kind: &Kind) -> WriteResult {
         match value {
             Value::Bool(value) => self.json.value(value),
             Value::I32(number) => self.json.value(number),

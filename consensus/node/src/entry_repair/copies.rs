@@ -1,17 +1,22 @@
-//! The request for copies of damaged entries, and its answer.
+//! A replica with damaged raft entries needs copies from other nodes. This file has the request for these
+//! copies, and its answer.
 //!
-//! The node that answers judges nothing. It reads its raft log, whether its replica runs, is halted or has lost state:
-//! an entry that verifies is the one that its index and term identify. If the raft log lacks an entry, the node
-//! looks for the batch of the sender's reference in its own segments, which are equal on all replicas.
+//! The answering node does not decide whether a copy is right. It reads its raft log, even if its own replica
+//! is halted (out of service) or has lost votes or entries. That is safe, because an entry with a valid
+//! checksum is the entry that its index and term identify. The sender may still have a *reference*: an entry
+//! whose batch is only in a segment. If the answering node's raft log lacks that entry, the node looks for
+//! the batch in its own segments, which are equal on all replicas.
 //!
-//! Only a replica that has lost nothing tells what is committed. It reads the commit index **before** the entries, and
-//! from the same raft log. No later write changes the entries up to that index, unless another replica takes over the log.
+//! The commit index helps the sender to judge a copy. Only a replica that runs, or that only waits for such a
+//! repair itself, reports which entries are committed. It reads the commit index **before** the entries, and
+//! from the same raft log. No later write changes the entries up to that index, unless another replica takes
+//! over the log.
 
 use raft::eraftpb::{Entry, EntryType};
 use tidelog_consensus::core::{EntryId, GroupStatus};
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError, resolve};
 use tidelog_engine::replica::Engine;
-use tidelog_state::groups::Opaque;
+use tidelog_state::groups::OpaqueBytes;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 use tidelog_wire::limits::MIB;
 use tidelog_wire::{encode_enum, encode_struct};
@@ -34,7 +39,8 @@ pub(crate) struct CopyRequest {
 /// What a node has of the wanted entries.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Copies {
-    /// Whole entries. One that resolves the sender's reference is the sender's own, so `commit` says nothing about it.
+    /// Whole entries. An entry that was built from the sender's reference is the sender's own entry, so
+    /// `commit` says nothing about it.
     pub(super) entries: Vec<SentEntry>,
     /// The entries up to this index are committed.
     pub(super) commit: RaftIndex,
@@ -48,8 +54,8 @@ pub(super) struct SentEntry {
     pub(super) index: RaftIndex,
     pub(super) term: Term,
     kind: Kind,
-    context: Opaque,
-    data: Opaque,
+    context: OpaqueBytes,
+    data: OpaqueBytes,
 }
 
 encode_enum! {
@@ -75,8 +81,8 @@ impl SentEntry {
             EntryType::EntryConfChange => Kind::ConfChange,
             EntryType::EntryConfChangeV2 => Kind::ConfChangeV2,
         };
-        let context = Opaque(entry.context.clone());
-        let data = Opaque(entry.data.clone());
+        let context = OpaqueBytes(entry.context.clone());
+        let data = OpaqueBytes(entry.data.clone());
         Self { index: RaftIndex(entry.index), term: Term(entry.term), kind, context, data }
     }
 

@@ -1,7 +1,13 @@
-//! What operators and restores do with the keys. Any node takes these calls, and each may be repeated.
+//! The operations with which operators and restores change the keys: enable, rotate, retire and adopt. Any
+//! node takes these calls, and each call may be repeated.
 //!
-//! A member that does not answer prevents a change. So no rotation leaves a member without the new master key, and no
-//! retirement takes one from a node that is down and still needs it for its start.
+//! A *master key* comes from the operator, and encrypts the keys of the channels. A rotation switches to
+//! another master key, and a retirement ends the use of an old master key. With an adoption, a channel takes
+//! over the keys of restored records.
+//!
+//! A node cannot start without the master keys that its files need. So every member must answer before an
+//! enabling, a rotation or a retirement begins. Then no rotation leaves a member without the new master key.
+//! And no retirement removes a master key that a stopped node still needs for its start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,11 +35,11 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// What a node says about its master keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyReport {
-    /// Those that it has.
+    /// The master keys that the node has.
     pub given: BTreeSet<MasterKeyId>,
-    /// Those that its catalogue, its key files and its checkpoints need.
+    /// The master keys that its catalogue, its key files and its checkpoints need.
     pub needed: BTreeSet<MasterKeyId>,
-    /// Those that its catalogue needs. `None` if the node is cut off.
+    /// The master keys that its catalogue needs. `None` if the node is cut off.
     pub in_use: Option<BTreeSet<MasterKeyId>>,
     /// The last [revision](Catalogue::key_revision) that is complete in its catalogue, its key files and its checkpoints.
     pub completed: u64,
@@ -145,7 +151,8 @@ impl Keyring<'_> {
     pub async fn rotate(self, to: MasterKeyId, cause: Cause, within: Duration) -> Result<(), KeysError> {
         let catalogue = self.confirmed(within).await?;
         let current = catalogue.master_key().ok_or(KeyRefusal::NotEnabled)?;
-        // A member that is down or has just started shows no rotation. One too many does no harm, but a skipped one does.
+        // A member that is down or has just started does not show that a rotation is under way. A needless
+        // rotation does no harm, but a skipped rotation does.
         let has_old = |report: &KeyReport| report.needed.iter().any(|master| *master != to);
         if current == to
             && (!catalogue.keys_pending().is_empty()

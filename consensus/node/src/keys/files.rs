@@ -1,6 +1,9 @@
-//! The key files of a data directory, and the master keys that it needs.
+//! Reads the key files of a data directory, and checks before a start that the node has the master keys for
+//! them. A key file has the key of a channel, encrypted with a master key that the operator gives to the
+//! node.
 //!
-//! A file that cannot be read proves nothing. The node writes it again from the catalogue.
+//! An unreadable key file does not prove that a master key is wrong. The node writes such a file again from
+//! the catalogue (the cluster's replicated metadata).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,14 +19,14 @@ use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
 
 /// The key files of one generation.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Found {
-    /// The content of the intact ones.
+pub(super) struct FoundKeyFiles {
+    /// The content of the intact files.
     pub(super) keys: Vec<WrappedKey>,
-    /// All of them, also damaged and half-written ones.
+    /// The names of all files, including damaged and half-written files.
     pub(super) names: Vec<(String, (KeyId, MasterKeyId))>,
 }
 
-pub(super) fn read(storage: &dyn Storage, data: &Path, generation: Generation) -> io::Result<Found> {
+pub(super) fn read(storage: &dyn Storage, data: &Path, generation: Generation) -> io::Result<FoundKeyFiles> {
     let dir = key_file::directory(data, generation);
     let entries = match storage.list(&dir) {
         Err(error) if is_gone(&error) => Vec::new(),
@@ -32,11 +35,11 @@ pub(super) fn read(storage: &dyn Storage, data: &Path, generation: Generation) -
     let named = |name: String| key_file::parse_name(name.trim_end_matches(".tmp")).map(|ids| (name, ids));
     let names: Vec<_> = entries.into_iter().filter_map(|entry| named(entry.name)).collect();
     let keys = if names.is_empty() { Vec::new() } else { key_file::read_all(storage, &dir)?.keys };
-    Ok(Found { keys, names })
+    Ok(FoundKeyFiles { keys, names })
 }
 
 /// The generations that have key files.
-pub(super) fn read_all(storage: &dyn Storage, data: &Path) -> BTreeMap<Generation, Found> {
+pub(super) fn read_all(storage: &dyn Storage, data: &Path) -> BTreeMap<Generation, FoundKeyFiles> {
     let entries = storage.list(parent(&key_file::directory(data, PASSWORDS))).unwrap_or_default();
     let generations = entries.into_iter().filter_map(|entry| entry.name.parse().ok().map(Generation));
     let found =
@@ -91,7 +94,8 @@ pub(super) fn catalogues(storage: &dyn Storage, data: &Path) -> BTreeMap<RaftInd
     of_meta.filter_map(|one| Some((one.applied.index, Catalogue::decode(&one.state).ok()?))).collect()
 }
 
-/// The master keys of those `keys` for which no wrapping has one of `given`.
+/// The master keys that are missing for `keys`. A key counts as readable if one of its copies is wrapped with
+/// a `given` master key.
 pub(super) fn missing<'a>(
     keys: impl Iterator<Item = &'a WrappedKey> + Clone,
     given: &MasterKeys,

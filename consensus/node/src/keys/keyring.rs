@@ -1,17 +1,24 @@
-//! Answers which key a batch or a password needs. No method touches a file.
+//! Finds the key for a batch or a password, from memory. No method touches a file.
 //!
-//! | the log has | an append gets |
+//! A crash must not lose the key of an acknowledged batch. So an append gets a key only if the key file is
+//! durable on this node. Each log records its own key with a raft entry, and the channel's current key is in
+//! the catalogue (the cluster's replicated metadata). The first row that fits decides:
+//!
+//! | condition | the append |
 //! |---|---|
-//! | a key that this catalogue lacks | nothing, because the catalogue is behind |
-//! | any other key, or none | the current key of its channel, if its file is durable |
-//! | an older key | otherwise that one, if its file is durable |
-//! | no key | otherwise no key, but only if the channel is older than the enabling, and that is unfinished |
+//! | the log must be encrypted, is empty, and has recorded no key yet | must wait, because all records before the recorded key count as plain |
+//! | the log has a key that this node's catalogue lacks | must wait, because the catalogue is behind |
+//! | the file of the channel's current key is durable | gets the current key |
+//! | the log has an older key, whose file is durable | gets that older key |
+//! | the log has no key, its channel is older than the enabling of encryption, and the enabling is unfinished | stays plain |
+//! | otherwise | must wait |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_engine::encryption::{ChannelKey, ChannelKeys, Entropy, KeyError, MasterKeys};
 use tidelog_engine::seeded;
 use tidelog_messages::access::{KeysChange, PasswordKeys, UserKeys};
@@ -24,8 +31,7 @@ use tidelog_wire::ids::{Generation, LogId};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
 
 use super::KeysError;
-use super::files::{self, Found};
-use crate::mutex::locked;
+use super::files::{self, FoundKeyFiles};
 use crate::runtime::{NodeConfig, NodeHandle};
 
 /// Pause between two looks at a key that is on its way.
@@ -39,15 +45,15 @@ pub(crate) struct KeyStore {
     entropy: Arc<dyn Entropy>,
     /// Whether the configuration or the files demand encryption, whatever the catalogue says.
     is_demanded: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<KeyStoreState>,
 }
 
 /// Never get the catalogue while this is locked: its watchers lock in the other order.
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct KeyStoreState {
     pub(super) masters: MasterKeys,
-    pub(super) files: BTreeMap<Generation, Files>,
-    pub(super) opened: BTreeMap<Generation, Opened>,
+    pub(super) files: BTreeMap<Generation, GenerationFiles>,
+    pub(super) opened: BTreeMap<Generation, UnwrappedKeys>,
     /// The master keys that the kept checkpoints may need.
     pub(super) of_checkpoints: BTreeSet<MasterKeyId>,
     /// The last revision that this node has completed.
@@ -57,15 +63,15 @@ pub(super) struct State {
 
 /// The key files of one generation.
 #[derive(Debug, Default)]
-pub(super) struct Files {
-    pub(super) found: Found,
-    /// Those that this process has made durable. A killed one may have left others without a sync.
+pub(super) struct GenerationFiles {
+    pub(super) found: FoundKeyFiles,
+    /// The keys whose files this process has synced. A killed process may have left other files without a sync.
     pub(super) synced: Vec<WrappedKey>,
 }
 
 /// The keys of one generation, ready for use.
 #[derive(Debug, Default)]
-pub(super) struct Opened {
+pub(super) struct UnwrappedKeys {
     /// The keys of the catalogue at that time.
     from: Vec<WrappedKey>,
     all: ChannelKeys,
@@ -87,9 +93,9 @@ impl KeyStore {
         let storage = config.storage.as_ref();
         let dir = &config.data_dir;
         let encryption = &config.encryption;
-        let mut state = State { masters: encryption.master_keys.clone(), ..State::default() };
+        let mut state = KeyStoreState { masters: encryption.master_keys.clone(), ..KeyStoreState::default() };
         for (generation, found) in files::read_all(storage, dir) {
-            state.files.insert(generation, Files { found, synced: Vec::new() });
+            state.files.insert(generation, GenerationFiles { found, synced: Vec::new() });
         }
 
         if !state.masters.is_empty() {
@@ -112,7 +118,7 @@ impl KeyStore {
     }
 }
 
-impl State {
+impl KeyStoreState {
     pub(super) fn in_files(&self, generation: Generation) -> &[WrappedKey] {
         self.files.get(&generation).map(|files| files.found.keys.as_slice()).unwrap_or_default()
     }
@@ -122,7 +128,7 @@ impl State {
             || seeded!(KeyUsedBeforeSync)
     }
 
-    fn open(&mut self, catalogue: &Catalogue, generation: Generation) -> Option<&Opened> {
+    fn open(&mut self, catalogue: &Catalogue, generation: Generation) -> Option<&UnwrappedKeys> {
         let known = catalogue.keys_of(generation);
         if known.is_empty() && self.in_files(generation).is_empty() {
             return None;
@@ -137,8 +143,10 @@ impl State {
 
             let is_first = |key: &&ChannelKey| known.first().is_some_and(|first| first.id == key.id());
             let first = all.iter().filter(is_first).cloned().collect();
-            self.opened
-                .insert(generation, Opened { from: known.to_vec(), all: all.into_iter().collect(), first });
+            self.opened.insert(
+                generation,
+                UnwrappedKeys { from: known.to_vec(), all: all.into_iter().collect(), first },
+            );
         }
         self.opened.get(&generation)
     }
@@ -152,8 +160,8 @@ pub struct Keyring<'a> {
 }
 
 impl<'a> Keyring<'a> {
-    pub(super) fn state(self) -> MutexGuard<'a, State> {
-        locked(&self.store.state)
+    pub(super) fn state(self) -> MutexGuard<'a, KeyStoreState> {
+        self.store.state.lock()
     }
 
     /// The source of salts.
@@ -189,7 +197,8 @@ impl<'a> Keyring<'a> {
             return Ok(None);
         }
 
-        // The mark takes all earlier records for plain. So the first record of a new log waits for it.
+        // All records before the log's first `UseKey` entry count as plain. So the first record of a new log
+        // waits for that entry.
         let is_empty = || self.node.reader(log).is_some_and(|reader| reader.start() == reader.end());
         if !may_be_plain && marked.is_none() && is_empty() {
             return Err(KeysError::NotReady { generation });
@@ -199,7 +208,7 @@ impl<'a> Keyring<'a> {
         let mut state = self.state();
         let durable = current.into_iter().chain(marked).find(|key| state.is_durable(generation, *key));
         let usable = durable.filter(|_| marked.is_none_or(is_known)).and_then(|id| {
-            let Opened { all, first, .. } =
+            let UnwrappedKeys { all, first, .. } =
                 state.open(&catalogue, generation).filter(|keys| !keys.first.is_empty())?;
             Some(AppendKey { key: all.get(id).ok()?.clone(), first: first.clone() })
         });

@@ -1,15 +1,19 @@
-//! The task that brings key files, catalogue and logs to the current keys. It sleeps in a cluster that does not encrypt.
+//! After a new channel, an enabling or a rotation, the key files, the catalogue (the cluster's replicated
+//! metadata) and the logs must all get the current keys. This task does that work. It sleeps in a cluster
+//! that does not encrypt. A key is stored only *wrapped*, that is, encrypted with one of the operator's
+//! master keys.
 //!
 //! | step | on | work |
 //! |---|---|---|
 //! | write | all nodes | syncs a file for each key of the catalogue |
-//! | restore | all nodes | gives the catalogue what only the files or the configuration know |
-//! | renew | the leader of the meta group | adds fresh keys, wraps the others anew, and seals password keys |
-//! | mark | leaders of logs | proposes the current key to each log, and reports it |
-//! | remove | all nodes | removes the files of deleted channels and of old wrappings |
-//! | complete | all nodes | replaces the checkpoints with old wrappings or plain password keys |
+//! | restore | all nodes | gives the catalogue the keys that only the files or the configuration know |
+//! | renew | the leader of the meta group | adds fresh keys, wraps the existing keys again, and encrypts the keys that verify passwords |
+//! | mark | leaders of logs | proposes that each log use the current key, and reports the log's key to the catalogue |
+//! | remove | all nodes | removes the key files of deleted channels, and files that an old master key has wrapped |
+//! | complete | all nodes | replaces the catalogue's checkpoints if they need an old master key or have plain password keys |
 //!
-//! Each step finds its work by a comparison, and each proposal has a limited size. So nothing must survive a crash.
+//! Each step finds its work by comparing the actual state with the wanted state, and each proposal has a
+//! limited size. So the task has no state that must survive a crash.
 
 use std::io;
 use std::path::Path;
@@ -30,7 +34,7 @@ use tidelog_wire::ids::{Generation, GroupId};
 use tidelog_wire::keys::{MasterKeyId, WrappedKey};
 
 use super::changes::check_given;
-use super::keyring::Files;
+use super::keyring::GenerationFiles;
 use super::{KeysError, files};
 use crate::runtime::{Admission, NodeHandle, Pace, note_attempt};
 
@@ -70,7 +74,12 @@ enum FileWork {
 }
 
 impl FileWork {
-    fn run(&self, storage: &dyn Storage, data: &Path, generation: Generation) -> io::Result<files::Found> {
+    fn run(
+        &self,
+        storage: &dyn Storage,
+        data: &Path,
+        generation: Generation,
+    ) -> io::Result<files::FoundKeyFiles> {
         match self {
             Self::Read => {}
             Self::Write(keys) => files::write(storage, data, generation, keys)?,
@@ -108,7 +117,7 @@ impl Upkeep {
         }
     }
 
-    /// Returns whether nothing was left to do. So does each step.
+    /// Returns whether nothing was left to do. The result of each step means the same.
     async fn run_pass(&mut self, catalogue: &Catalogue) -> bool {
         self.verify_files().await;
         let has_files = self.write_files(catalogue).await;
@@ -164,7 +173,7 @@ impl Upkeep {
                             files.synced.clone_from(keys);
                         }
                     }
-                    Err(error) => failure = Some(format!("generation {generation}: {error}")),
+                    Err(error) => failure = Some(format!("channel generation {generation}: {error}")),
                 }
             }
         }
@@ -272,8 +281,9 @@ impl Upkeep {
         false
     }
 
-    /// A new cluster enables at once, and so does one that has encrypted before. One that runs without encryption continues
-    /// so until all members have `master`: the others would stop serving in the middle of a rolling restart.
+    /// A new cluster enables encryption at once, and so does a cluster that has encrypted before. A cluster
+    /// that runs without encryption stays plain until all members have `master`. Otherwise the members
+    /// without it would stop serving in the middle of a rolling restart.
     async fn may_enable(&self, catalogue: &Catalogue, master: MasterKeyId) -> bool {
         let keyring = self.node.keyring();
         let has_files = !keyring.state().files.is_empty();
@@ -445,7 +455,8 @@ impl Upkeep {
         is_done
     }
 
-    /// Completes the revision on this node, once each kept checkpoint has all of it.
+    /// Marks the last enabling or rotation as complete on this node, once each kept checkpoint of the
+    /// catalogue has all its keys.
     async fn complete(&self, catalogue: &Catalogue) -> bool {
         let keyring = self.node.keyring();
         let revision = catalogue.key_revision();
@@ -477,6 +488,6 @@ impl Upkeep {
 }
 
 /// Whether each of `keys` has an intact and durable file.
-fn has_all(files: &Files, keys: &[WrappedKey]) -> bool {
+fn has_all(files: &GenerationFiles, keys: &[WrappedKey]) -> bool {
     files.synced == keys && keys.iter().all(|key| files.found.keys.contains(key))
 }

@@ -1,27 +1,31 @@
-//! Archiving: copies sealed segments and checkpoints to an object store, so that a cluster can be
-//! restored after the loss of all of its nodes.
+//! Archiving: copies sealed segments and checkpoints to an object store, so that a cluster can be restored
+//! after the loss of all of its nodes.
 //!
-//! The leader of each group does this for its logs, in each pass:
-//! 1. It lists what the archive has: once in each term, and then a few logs in turn, to find lost objects.
-//! 2. It records the log start in the archive. If only the archive has the oldest records, it raises
-//!    the log start, within the settings of the channel ([`expiry`]).
+//! Replicas do not help if all nodes are lost. So in each pass, the leader of each raft group takes these
+//! steps for its logs:
+//! 1. It lists what the archive has: once in each term, and later again for a few logs in each pass, to find
+//!    lost objects.
+//! 2. It records the log start in the archive. If only the archive has the oldest records, it raises the log
+//!    start, within the settings of the channel ([`expiry`]).
 //! 3. It copies the sealed segments that are missing, the oldest first ([`uploading`]).
-//! 4. It reads back the segments that the local limits no longer keep, and removes them from the nodes
-//!    ([`removal`]).
-//! 5. It copies the newest checkpoint of the group. A restore takes settings, cursors and offsets of
-//!    consumer groups from it. After a split, the archive first gets a checkpoint of the child.
+//! 4. It reads back the segments that the local limits (`local.retention.ms`, `local.retention.bytes`) no
+//!    longer keep, and removes them from the nodes ([`removal`]).
+//! 5. It copies the newest checkpoint of the group. A restore takes settings, cursors and offsets of consumer
+//!    groups from it. If a split has given some logs to a new raft group, the archive first gets a checkpoint
+//!    of that child group.
 //! 6. It deletes the archived segments below the log start that no backup keeps ([`sweeping`]).
 //!
-//! At regular intervals it also restores a segment, to prove that this works ([`drill`]). On request, it takes
-//! part in a backup ([`backups`]). Key files come before all that needs them ([`keys`]). Another task tells a
-//! later restore how current the archive is ([`coverage`]).
+//! At regular intervals the leader also restores a segment, to prove that a restore works ([`drill`]). On
+//! request, it takes part in a backup ([`backups`]). The archive gets each key file before any object that
+//! needs the key ([`keys`]). Another task tells a later restore how current the archive is ([`coverage`]).
 //!
-//! Every step can be repeated, and two leaders at the same time write the same objects. So the task keeps
-//! no state that a new leader would need. Its memory ([`ArchivedLogs`]) only says what to do next: neither a
-//! removal nor a backup relies on it.
+//! Every step can be repeated, and two leaders at the same time write the same objects. So the task keeps no
+//! state that a new leader would need. Its memory ([`ArchivedLogs`]) only says what to do next: neither a
+//! removal nor a backup relies on that memory.
 //!
 //! If the store is unavailable, the archive falls behind, and nothing else happens. If the disks of the nodes
-//! become full, [`WhenDiskFull`](crate::runtime::WhenDiskFull) decides. Any other failure delays only its own step of one log ([`failures`]).
+//! become full, [`DiskFullPolicy`](crate::runtime::DiskFullPolicy) decides. Any other failure delays only its
+//! own step of one log ([`failures`]).
 //!
 //! Not here: the objects (`tidelog-archive`), the age at which a segment ends, and the lag
 //! (`super::retention`).
@@ -47,7 +51,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_archive::{
-    Archive, ArchiveError, ArchivedSegment, Check, complete_from, history_without_overlap,
+    Archive, ArchiveError, ArchivedSegment, CheckDepth, complete_from, history_without_overlap,
 };
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId};
@@ -56,12 +60,12 @@ use tidelog_state::cluster::events::one_line;
 use tidelog_state::splits::splits_in;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
 
-use super::scheduler::{Led, Scheduler};
+use super::scheduler::{LedLog, Scheduler};
 use crate::runtime::{ArchiveConfig, NodeHandle, ReplicaError, note_attempt};
-use archived_logs::{ArchivedLogs, Details};
+use archived_logs::{ArchivedLogs, SegmentDetails};
 use coverage::CopiedCheckpoint;
-use failures::{Failures, PAUSE_MAX, Part};
-pub(super) use starting::{Archives, Running};
+use failures::{ArchiveStep, Failures, PAUSE_MAX};
+pub(super) use starting::{Archives, RunningArchive};
 use uploading::{UPLOADS_MAX, Uploader};
 
 /// Minimum time between two checkpoints of a group in the archive.
@@ -76,7 +80,7 @@ const SEGMENTS_MAX: usize = 48;
 const SEGMENTS_OF_LOG_MAX: usize = 12;
 
 /// The task and its memory.
-struct Archiving {
+struct Archiver {
     node: NodeHandle,
     scheduler: Scheduler,
     uploader: Uploader,
@@ -90,24 +94,25 @@ struct Archiving {
     /// The children of splits of which the store has had a checkpoint.
     children: BTreeSet<GroupId>,
     /// Sizes and times of archived segments.
-    details: BTreeMap<ArchivedSegment, Details>,
-    /// The logs whose old segments were all held by the listed backups, with the term and the log start of that time.
+    details: BTreeMap<ArchivedSegment, SegmentDetails>,
+    /// The logs that need no new search for deletable segments, because backups keep all their old segments.
+    /// Each has the term and the log start of the last search.
     swept: BTreeMap<LogId, (Term, Offset)>,
     /// When the next listing of the backups is due.
     backups_at: Duration,
     /// When the next restore drill is due.
     drill_at: Option<Duration>,
-    /// When a failed read may cause the next one.
+    /// The earliest time at which a client's failed read may cause another drill.
     doubt_at: Duration,
     /// The last log of the previous pass. The next pass begins after it.
     served: Option<LogId>,
-    /// The same for removals from the nodes.
+    /// The last log whose records a pass has removed from the nodes. The next removal begins after it.
     removed: Option<LogId>,
     /// Whether the store has worked since the start, and since the last failed pass.
     is_checked: bool,
 }
 
-impl Archiving {
+impl Archiver {
     fn new(scheduler: Scheduler, uploader: Uploader) -> Self {
         Self {
             node: uploader.node.clone(),
@@ -188,21 +193,21 @@ impl Archiving {
         // The uploads may have taken long, so other nodes may lead by now.
         let groups: Vec<GroupId> = self.scheduler.led_logs().groups.keys().copied().collect();
         for group in groups {
-            if self.may_try(Part::Checkpoint(group)) {
+            if self.may_try(ArchiveStep::Checkpoint(group)) {
                 let copied = self.copy_checkpoint(group).await;
-                if self.note(Part::Checkpoint(group), copied).await?.is_some() {
-                    self.failures.clear(Part::Checkpoint(group));
+                if self.note(ArchiveStep::Checkpoint(group), copied).await?.is_some() {
+                    self.failures.clear(ArchiveStep::Checkpoint(group));
                 }
             }
         }
 
         Box::pin(self.sweep(&listed)).await?;
-        if self.may_try(Part::Drill) {
+        if self.may_try(ArchiveStep::Drill) {
             let drilled = self.drill_if_due(&led).await;
             note_attempt("restore drills", "the archive", drilled.as_ref().err());
-            self.note(Part::Drill, drilled).await?;
+            self.note(ArchiveStep::Drill, drilled).await?;
             let drilled = self.drill_if_doubted().await;
-            self.note(Part::Drill, drilled).await?;
+            self.note(ArchiveStep::Drill, drilled).await?;
         }
         Ok(())
     }
@@ -215,7 +220,7 @@ impl Archiving {
         });
     }
 
-    fn may_try(&self, part: Part) -> bool {
+    fn may_try(&self, part: ArchiveStep) -> bool {
         self.failures.may_try(part, self.node.clock().now())
     }
 
@@ -225,7 +230,7 @@ impl Archiving {
     /// The failure ends the pass: the whole store does not work, or the node is stopping.
     async fn note<T>(
         &mut self,
-        part: Part,
+        part: ArchiveStep,
         result: Result<T, ReplicaError>,
     ) -> Result<Option<T>, ReplicaError> {
         let error = match result {
@@ -236,7 +241,7 @@ impl Archiving {
         if let ReplicaError::Archive(ArchiveError::Object(_)) = &error {
             self.archive.check().await?;
         }
-        if matches!(part, Part::Upload(_) | Part::Checkpoint(_)) {
+        if matches!(part, ArchiveStep::Upload(_) | ArchiveStep::Checkpoint(_)) {
             self.show_failure(&error);
         }
 
@@ -247,22 +252,22 @@ impl Archiving {
     }
 
     /// Removes what has expired. Returns the next segments that are missing in the archive.
-    async fn inspect(&mut self, led: Led) -> Result<Vec<Offset>, ReplicaError> {
+    async fn inspect(&mut self, led: LedLog) -> Result<Vec<Offset>, ReplicaError> {
         let mut missing = None;
-        if self.may_try(Part::Upload(led.log)) {
+        if self.may_try(ArchiveStep::Upload(led.log)) {
             let found = self.missing(led).await;
-            missing = self.note(Part::Upload(led.log), found).await?;
+            missing = self.note(ArchiveStep::Upload(led.log), found).await?;
         }
-        if self.may_try(Part::Expiry(led.log)) {
+        if self.may_try(ArchiveStep::Expiry(led.log)) {
             let expired = self.expire(led).await;
-            note_attempt("archive retention", format_args!("log {}", led.log), expired.as_ref().err());
-            self.note(Part::Expiry(led.log), expired).await?;
+            note_attempt("archive retention", format_args!("{:#}", led.log), expired.as_ref().err());
+            self.note(ArchiveStep::Expiry(led.log), expired).await?;
         }
         Ok(missing.unwrap_or_default())
     }
 
     /// Asks the archive for the segments of a log, once in each term.
-    async fn learn(&self, Led { term, log, .. }: Led) -> Result<(), ReplicaError> {
+    async fn learn(&self, LedLog { term, log, .. }: LedLog) -> Result<(), ReplicaError> {
         if !self.archived.knows(log, term) {
             let found = self.archive.stored_log(log).await?;
             self.archived.learn(log, (term, self.node.clock().now()), found);
@@ -282,7 +287,7 @@ impl Archiving {
                 Ok(())
             };
             let listed = listed.await;
-            self.note(Part::Upload(log), listed).await?;
+            self.note(ArchiveStep::Upload(log), listed).await?;
         }
         Ok(())
     }
@@ -310,7 +315,7 @@ impl Archiving {
 
     /// The oldest sealed segments of a log that are not archived. Leaves out those that must wait for their
     /// repair, or for a compaction, so that they do not delay the others.
-    async fn missing(&mut self, led: Led) -> Result<Vec<Offset>, ReplicaError> {
+    async fn missing(&mut self, led: LedLog) -> Result<Vec<Offset>, ReplicaError> {
         let log = led.log;
         let Some(reader) = self.node.reader(log) else { return Ok(Vec::new()) };
         let sealed = self.scheduler.with_segments(log, |segments| segments.sealed(&reader, Offset::ZERO));
@@ -334,11 +339,11 @@ impl Archiving {
     async fn upload(&mut self, due: &[(LogId, Offset)]) -> Result<(), ReplicaError> {
         for some in due.chunks(UPLOADS_MAX) {
             let some: Vec<_> =
-                some.iter().copied().filter(|(log, _)| self.may_try(Part::Upload(*log))).collect();
-            let copies = self.uploader.secure_all(&some, Check::Lengths).await;
+                some.iter().copied().filter(|(log, _)| self.may_try(ArchiveStep::Upload(*log))).collect();
+            let copies = self.uploader.secure_all(&some, CheckDepth::Lengths).await;
             for (copied, (log, _)) in copies.into_iter().zip(some) {
-                if self.note(Part::Upload(log), copied).await?.flatten().is_some() {
-                    self.failures.clear(Part::Upload(log));
+                if self.note(ArchiveStep::Upload(log), copied).await?.flatten().is_some() {
+                    self.failures.clear(ArchiveStep::Upload(log));
                     self.archived.ask();
                 }
             }
@@ -388,8 +393,8 @@ impl Archiving {
         Ok(())
     }
 
-    /// Copies this node's checkpoint of each child of which the store has none. A child may have no leader for long, and
-    /// `parent` replaces the last checkpoints with its cursors and queues.
+    /// Copies this node's checkpoint of each child of which the store has none. A child may have no leader
+    /// for long, and `parent` replaces the last archived checkpoint that has the child's cursors and queues.
     async fn copy_children(&mut self, parent: &Checkpoint) -> Result<(), ReplicaError> {
         for split in splits_in(parent) {
             let child = split.plan.child;
@@ -415,7 +420,7 @@ impl Archiving {
 }
 
 /// The sorted logs in the order of their turns, after `last` has had its turn.
-fn starting_after(last: Option<LogId>, logs: &[Led]) -> Vec<Led> {
+fn starting_after(last: Option<LogId>, logs: &[LedLog]) -> Vec<LedLog> {
     let (served, waiting) = logs.split_at(logs.partition_point(|led| Some(led.log) <= last));
     [waiting, served].concat()
 }

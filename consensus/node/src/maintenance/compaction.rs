@@ -1,21 +1,25 @@
 //! Compaction: keeps only the last record of each key, in the channels whose `cleanup.policy` has `compact`.
 //!
+//! All replicas must remove the same records. So the leader proposes a *goal* for each log: the offsets up to
+//! which old records and tombstones are removed. This file chooses the goals.
+//!
 //! | setting | effect |
 //! |---|---|
 //! | `min.cleanable.dirty.ratio` | a log is compacted once this part of it is new |
-//! | `min.compaction.lag.ms`, `max.compaction.lag.ms` | younger records wait, and older ones do not |
+//! | `min.compaction.lag.ms`, `max.compaction.lag.ms` | records younger than the minimum are not compacted; a record older than the maximum starts a compaction, whatever the ratio is |
 //! | `delete.retention.ms` | how long readers can read a tombstone after the older records of its key are gone |
 //!
-//! In each pass, a task proposes up to where the logs that this node leads are compacted. So all replicas have
-//! the same goal. It first confirms that the settings are current, because a goal cannot be taken back.
+//! In each pass, a task proposes the goals of the logs that this node leads. The task first confirms that the
+//! settings are current, because a goal cannot be taken back.
 //!
-//! A goal ends at segments that both kept checkpoints have as sealed ones. An idle group writes no checkpoints,
-//! so the task proposes them.
+//! A replica keeps its last two checkpoints, and a start may use either. So a goal includes only segments
+//! that both checkpoints list as sealed. An idle raft group writes no checkpoints, so the task proposes
+//! checkpoints.
 //!
 //! A goal ends at or below the last stable offset, because an open transaction may still be aborted.
 //!
 //! With an archive, a segment is compacted only after it was copied. So the archive has all records as they
-//! were written.
+//! were written, unless a copy is lost later and is replaced by the compacted segment.
 //!
 //! Not here: the work on the segments of each replica (`super::compactor`).
 
@@ -32,7 +36,7 @@ use tidelog_state::logs::LogCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
-use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
+use super::scheduler::{LedLog, Rotation, Scheduler, Selection, Task};
 use crate::runtime::{Holds, Remover};
 
 /// Number of passes before the second proposal of a goal.
@@ -64,10 +68,10 @@ struct Rules {
 }
 
 /// The goal that a log should have under these rules.
-type Goal = (Led, Rules, CompactionGoal);
+type Goal = (LedLog, Rules, CompactionGoal);
 
 /// A log that would be compacted up to this offset, if its group had newer checkpoints.
-type Stalled = (GroupId, LogId, Offset);
+type StalledLog = (GroupId, LogId, Offset);
 
 impl Task for CompactionGoals {
     /// Proposes new goals for the logs that this node leads.
@@ -97,7 +101,7 @@ impl Task for CompactionGoals {
         self.rotation.limit(&mut goals, |(led, ..)| ((), led.log));
 
         let mut outcomes = Vec::new();
-        for (Led { group, log, .. }, _, goal) in goals {
+        for (LedLog { group, log, .. }, _, goal) in goals {
             self.note_proposal(log, goal, clock_now);
             outcomes.push(self.scheduler.propose(group, log, LogCommand::Compact { goal }));
         }
@@ -121,7 +125,7 @@ impl CompactionGoals {
     }
 
     /// Proposes a checkpoint for the logs that have waited for 1, 2, 4, 8 and so on passes. Two are usually enough.
-    fn request_checkpoints(&mut self, stalled: Vec<Stalled>) {
+    fn request_checkpoints(&mut self, stalled: Vec<StalledLog>) {
         let known = std::mem::take(&mut self.stalled);
         let mut groups = BTreeSet::new();
         for (group, log, end) in stalled {
@@ -205,11 +209,11 @@ impl Rules {
 }
 
 /// The goals of all logs, and the logs that wait for checkpoints. May block on files.
-fn scan(logs: &[(Led, Rules)], scheduler: &Scheduler) -> (Vec<Goal>, Vec<Stalled>) {
+fn scan(logs: &[(LedLog, Rules)], scheduler: &Scheduler) -> (Vec<Goal>, Vec<StalledLog>) {
     let node = &scheduler.node;
     let mut all_due = Vec::new();
     let mut all_stalled = Vec::new();
-    for &(led @ Led { group, log, .. }, rules) in logs {
+    for &(led @ LedLog { group, log, .. }, rules) in logs {
         let (Some(reader), Some(goal)) = (node.reader(log), node.compaction_goal(log)) else { continue };
         let holds = node.holds(&reader);
         let log_start = node.log_start(log).unwrap_or_default();

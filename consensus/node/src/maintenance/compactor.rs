@@ -1,14 +1,17 @@
-//! Compacts the segments of this node toward the goals of their logs, one log after the other. Each replica
-//! does that at its own pace.
+//! The compactor rewrites the segments of this node until each log has reached the compaction *goal* that its
+//! leader has set: the offsets up to which old records and tombstones are removed. It works on one log after
+//! the other. Each replica does that at its own pace, within these limits, so that clients keep their share
+//! of the disk.
 //!
 //! # Limits
 //! | resource | limit |
 //! |---|---|
-//! | disk and processor | half of the time of one thread, and 8 MiB/s for logs up to 9 GiB. Scrubs wait meanwhile |
+//! | disk and processor | half of the time of one thread. Logs up to 9 GiB get 8 MiB/s, larger logs more, and each further run over a log doubles the rate. No scrub reads at the same moment |
 //! | memory | [`KEYS_MAX`] keys, about 52 MiB |
 //! | disk space | one more segment |
 //!
-//! Not here: the goals (`super::compaction`), damaged segments (`super::merging`), and which records stay ([`tidelog_engine::log::compaction`]).
+//! Not here: the goals (`super::compaction`), damaged segments (`super::merging`), and which records stay
+//! ([`tidelog_engine::log::compaction`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use std::time::Duration;
 
 use tidelog_engine::encryption::KeyError;
 use tidelog_engine::log::compaction::{
-    Compacted, Compaction, CompactionError, CompactionGoal, CompactionStep, KEYS_MAX,
+    Compaction, CompactionError, CompactionGoal, CompactionProgress, CompactionStep, KEYS_MAX,
 };
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_engine::replica::LogConfig;
@@ -137,8 +140,8 @@ impl Task for Compactor {
 /// Tells the watchdog how a run has ended.
 fn note_run(log: LogId, error: Option<&CompactionError>) {
     let is_of_batch = matches!(error, Some(CompactionError::Batch(_)));
-    note_attempt("compaction", format_args!("log {log}"), error.filter(|_| !is_of_batch));
-    note_attempt(BATCH_COMPACTION, format_args!("log {log}"), error.filter(|_| is_of_batch));
+    note_attempt("compaction", format_args!("{log:#}"), error.filter(|_| !is_of_batch));
+    note_attempt(BATCH_COMPACTION, format_args!("{log:#}"), error.filter(|_| is_of_batch));
 }
 
 impl Compactor {
@@ -163,7 +166,7 @@ impl Compactor {
         let now = self.node.clock().now();
         let known = std::mem::take(&mut self.waiting);
         for reader in logs.iter().filter_map(|log| self.node.reader(*log)) {
-            let Compacted { waiting, tombstones, .. } = reader.compacted();
+            let CompactionProgress { waiting, tombstones, .. } = reader.compacted();
             if waiting <= tombstones {
                 continue;
             }
@@ -232,7 +235,7 @@ impl Compactor {
 
         if runs > 0 {
             self.node.metrics().compactions.inc_by(u64::from(runs));
-            let Compacted { keys, tombstones, .. } = reader.compacted();
+            let CompactionProgress { keys, tombstones, .. } = reader.compacted();
             tracing::info!(%log, %keys, %tombstones, runs, "compacted a log");
             // The checkpoint has the progress. Without it, a restart would read the log again.
             group.into_iter().for_each(|group| self.node.renew_checkpoint(group));

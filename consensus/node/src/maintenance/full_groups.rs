@@ -1,9 +1,12 @@
-//! For how long the groups that this node leads have had full disks, in passes of retention.
+//! Retention must act if a raft group stays on full disks. This module counts for how many passes of
+//! retention each group that this node leads has had full disks.
 //!
-//! - If any replica has a full disk, the group takes checkpoints, because older ones may keep removed files. The
-//!   pauses between them double, so a disk that stays full gets few more entries. They begin again after a dead letter,
-//!   because the raft log keeps its copy until the second checkpoint.
-//! - If no majority has free space for some passes, the group may give up records that wait for the archive.
+//! - If any replica has a full disk, the group takes checkpoints, because older checkpoints may keep removed
+//!   files on the disk. The pauses between these checkpoints double, so a disk that stays full gets few more
+//!   entries. The pauses become short again after the group has stored a dead letter (the copy of a job that
+//!   a work queue has given up), because the raft log keeps a copy of the letter until the second checkpoint.
+//! - If no majority has free space for some passes, retention may remove records that the archive does not
+//!   have yet. It does so only if `archive.when_disk_full` is `remove`.
 //!
 //! Not here: which disks are full (`crate::runtime::full_disks`).
 

@@ -1,6 +1,8 @@
-//! The retention limits of a channel, and what they make due in one of its logs.
+//! A channel limits its records by age, size and number. This module computes what these limits demand of one
+//! log: a higher log start, or the end of the active segment.
 //!
-//! Not here: what else holds records ([`Holds`]), and proposing a removal (`super::retention`, `super::archiving`).
+//! Not here: other reasons to keep records, such as an open transaction ([`Holds`]), and proposing a removal
+//! (`super::retention`, `super::archiving`).
 
 use tidelog_engine::log::{Limit, LogReader, OldSegments};
 use tidelog_engine::seeded;
@@ -11,7 +13,7 @@ use tidelog_state::logs::LogCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 
-use crate::runtime::{Holds, NodeHandle, Removable, Remover};
+use crate::runtime::{Holds, NodeHandle, RemovalBound, Remover};
 
 /// A segment ends after this part of the time, or of the records, that the log keeps.
 const SEGMENTS_KEPT: u64 = 8;
@@ -69,7 +71,7 @@ pub(super) struct Decision<'a> {
     /// The first offset that it keeps.
     wanted: Offset,
     /// In whole segments.
-    pub(super) removable: Removable<'a>,
+    pub(super) removable: RemovalBound<'a>,
 }
 
 impl Decision<'_> {
@@ -80,7 +82,7 @@ impl Decision<'_> {
 
 /// What a log needs now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum RetentionAction {
     /// A higher start.
     Start(Removal),
     /// A higher start on the nodes. The archive keeps the records.
@@ -91,7 +93,7 @@ pub(super) enum Due {
     SegmentEnd { base: Offset },
 }
 
-impl Due {
+impl RetentionAction {
     pub(super) const fn command(&self) -> LogCommand {
         match *self {
             Self::Start(Removal { to, .. }) => LogCommand::SetLogStart { start: to },
@@ -194,32 +196,33 @@ impl Limits {
         before: impl Fn(u64) -> Option<TimestampMs>,
         tombstones: Offset,
         skips_archive: bool,
-    ) -> Option<Due> {
+    ) -> Option<RetentionAction> {
         let decisions = self.decide(reader, segments, holds, before);
         let from = reader.start();
         let furthest = |is_local| {
             let of_kind = decisions.iter().filter(|one| one.is_local() == is_local);
             of_kind.max_by_key(|one| (one.removable.end, one.wanted)).copied()
         };
-        let mut removal = |Decision { setting, removable: Removable { end: to, .. }, .. }: Decision<'_>| {
-            (to > from).then(|| Removal { from, to, setting, bytes: segments.bytes_below(reader, to) })
-        };
+        let mut removal =
+            |Decision { setting, removable: RemovalBound { end: to, .. }, .. }: Decision<'_>| {
+                (to > from).then(|| Removal { from, to, setting, bytes: segments.bytes_below(reader, to) })
+            };
 
         if let Some(removal) = furthest(false).and_then(&mut removal) {
-            return Some(Due::Start(removal));
+            return Some(RetentionAction::Start(removal));
         }
 
         let local = furthest(true)?;
         // Otherwise clients would read a deleted key from the archive, although its tombstone is gone.
         if let Some(removal) = removal(local).filter(|removal| removal.to >= tombstones) {
-            return Some(Due::LocalStart(removal));
+            return Some(RetentionAction::LocalStart(removal));
         }
 
         let archived = holds.first(Holder::Archive).filter(|_| skips_archive)?.max(from);
         // No archive could have the active segment yet.
         let wanted = segments.active(reader).map_or(local.wanted, |(base, _)| base.min(local.wanted));
         let to = whole_segments(reader, holds, Remover::FullDisk, wanted).end;
-        (to > archived).then_some(Due::Gap { from: archived, to })
+        (to > archived).then_some(RetentionAction::Gap { from: archived, to })
     }
 
     /// The end of the active segment, if it is due at the time `now`.
@@ -228,7 +231,7 @@ impl Limits {
         reader: &LogReader,
         segments: &mut OldSegments,
         now: Option<TimestampMs>,
-    ) -> Option<Due> {
+    ) -> Option<RetentionAction> {
         let before = |ms| earlier(now, ms);
         let (base, begun) = segments.active(reader)?;
         let records = reader.end().get().saturating_sub(base.get());
@@ -236,11 +239,11 @@ impl Limits {
         let ages = [part(self.age_ms), part(self.local_age_ms), self.segment_ms];
         let is_old = ages.into_iter().flatten().filter_map(before).any(|time| begun < time);
         let is_long = self.records.is_some_and(|kept| records > kept / SEGMENTS_KEPT);
-        (is_old || is_long).then_some(Due::SegmentEnd { base })
+        (is_old || is_long).then_some(RetentionAction::SegmentEnd { base })
     }
 }
 
-/// The remover that acts for one of the limits.
+/// The row of the table of holds that applies to a removal by `setting`.
 pub(super) fn remover(setting: Setting) -> Remover {
     if setting == Setting::RetentionFinished {
         Remover::Finished
@@ -257,9 +260,9 @@ fn whole_segments<'a>(
     holds: &'a Holds,
     remover: Remover,
     wanted: Offset,
-) -> Removable<'a> {
-    let Removable { end, hold } = holds.removable(remover, reader.start()..wanted);
-    Removable { end: if end < wanted { reader.complete_end(end) } else { wanted }, hold }
+) -> RemovalBound<'a> {
+    let RemovalBound { end, hold } = holds.removable(remover, reader.start()..wanted);
+    RemovalBound { end: if end < wanted { reader.complete_end(end) } else { wanted }, hold }
 }
 
 /// The time `ms` before `now`.

@@ -1,11 +1,15 @@
-//! Merges the damaged segments of a compacted log with those of other nodes, after the usual repair has failed.
+//! The usual repair copies a whole segment from another replica. That can fail in a compacted log, because
+//! the replicas may have compacted up to different offsets. This module then merges the damaged segment with
+//! the same segment of other nodes.
 //!
 //! For each segment that the [`Merge`] selects, the node asks one connected node after the other:
 //! 1. It fetches that node's file of the segment.
-//! 2. It applies all committed entries. So it knows each goal that the other node may have used.
+//! 2. It applies all committed entries. So it knows each compaction goal (the offset up to which the leader
+//!    has ordered a compaction) that the other node may have used.
 //! 3. It writes the merged file, and replaces its segment. The replica keeps running.
 //!
-//! The replica that has compacted least can do that. It then compacts to the goal, and repairs the others.
+//! The replica that has compacted least can do that merge. That replica then compacts to the goal, and
+//! repairs the other replicas.
 //!
 //! # Limits
 //! | resource | limit |

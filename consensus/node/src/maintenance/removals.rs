@@ -1,21 +1,22 @@
-//! Reports each removal of old records once, also if its proposal had no outcome in time.
+//! Reports removals of old records to operators, in the node's log output and in its metrics. Each removal
+//! should be reported once, even if its proposal timed out.
 //!
-//! A slow group may apply a proposal after the task has stopped waiting. No later pass proposes these records again. So
-//! the node remembers the removal, and reports it when the start of the log has reached its end. It remembers at most
-//! two removals for each log: one from the nodes, and one from the archive.
+//! A slow raft group may apply a proposal after the task has stopped waiting. No later pass proposes these
+//! records again. So the node remembers the removal, and reports it when the start of the log has reached the
+//! end of the removal. The node remembers at most two removals for each log: one from the nodes, and one from
+//! the archive.
 //!
 //! If the proposal was lost and the next leader removes the same records, both nodes report them.
 //!
 //! Not here: which records are removed (`super::limits`, `super::archiving`).
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::limits::Removal;
-use crate::mutex::locked;
 use crate::runtime::NodeHandle;
 
 /// Where the removed records were.
@@ -31,13 +32,13 @@ pub(super) enum Place {
 
 /// A proposed removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Proposed {
+pub(super) struct ProposedRemoval {
     pub(super) log: LogId,
     pub(super) place: Place,
     pub(super) removal: Removal,
 }
 
-impl Proposed {
+impl ProposedRemoval {
     /// The start that this removal raises. `None` if the log is not open on this node.
     fn start(&self, node: &NodeHandle) -> Option<Offset> {
         match self.place {
@@ -58,41 +59,42 @@ impl Proposed {
 
 /// The reports of all tasks of a node.
 #[derive(Debug, Default)]
-pub(super) struct Removals(Mutex<Unanswered>);
+pub(super) struct Removals(Mutex<UnansweredRemovals>);
 
 impl Removals {
     /// Reports a removal if `outcome` confirms it. Remembers it if there is no outcome.
-    pub(super) fn note(&self, node: &NodeHandle, proposed: Proposed, outcome: Option<&Outcome>) {
+    pub(super) fn note(&self, node: &NodeHandle, proposed: ProposedRemoval, outcome: Option<&Outcome>) {
         if matches!(outcome, None | Some(Outcome::LogStartSet { .. })) {
-            let done = locked(&self.0).note(proposed, outcome.is_some());
+            let done = self.0.lock().note(proposed, outcome.is_some());
             done.into_iter().for_each(|done| done.report(node));
         }
     }
 
     /// Reports the remembered removals that have happened since.
     pub(super) fn report_late(&self, node: &NodeHandle) {
-        let done = locked(&self.0).check(|proposed| proposed.start(node));
+        let done = self.0.lock().check(|proposed| proposed.start(node));
         done.into_iter().for_each(|done| done.report(node));
     }
 }
 
 /// The last removals without an outcome, by log and by whether only the archive had the records.
 #[derive(Debug, Default)]
-struct Unanswered(BTreeMap<(LogId, bool), Remembered>);
+struct UnansweredRemovals(BTreeMap<(LogId, bool), RememberedRemoval>);
 
 #[derive(Clone, Copy, Debug)]
-struct Remembered {
-    proposed: Proposed,
-    /// It stays after its report, because a task may have planned the same removal again meanwhile.
+struct RememberedRemoval {
+    proposed: ProposedRemoval,
+    /// A removal stays remembered after its report, because a task may have planned the same removal again
+    /// meanwhile.
     is_reported: bool,
 }
 
-impl Unanswered {
+impl UnansweredRemovals {
     /// Replaces the earlier removal of the log. Returns the removals to report.
-    fn note(&mut self, mut later: Proposed, is_confirmed: bool) -> Vec<Proposed> {
+    fn note(&mut self, mut later: ProposedRemoval, is_confirmed: bool) -> Vec<ProposedRemoval> {
         let key = (later.log, later.place == Place::Archive);
         let mut done = Vec::new();
-        if let Some(Remembered { proposed: earlier, is_reported }) = self.0.remove(&key) {
+        if let Some(RememberedRemoval { proposed: earlier, is_reported }) = self.0.remove(&key) {
             if is_reported {
                 later.removal.from = later.removal.from.max(earlier.removal.to);
             } else if earlier.removal.to <= later.removal.from {
@@ -102,7 +104,7 @@ impl Unanswered {
 
         let is_reported = later.removal.to <= later.removal.from;
         if !is_confirmed {
-            self.0.insert(key, Remembered { proposed: later, is_reported });
+            self.0.insert(key, RememberedRemoval { proposed: later, is_reported });
         } else if !is_reported {
             done.push(later);
         }
@@ -110,7 +112,7 @@ impl Unanswered {
     }
 
     /// Returns the removals to report, and forgets those whose log has no `start`.
-    fn check(&mut self, start: impl Fn(&Proposed) -> Option<Offset>) -> Vec<Proposed> {
+    fn check(&mut self, start: impl Fn(&ProposedRemoval) -> Option<Offset>) -> Vec<ProposedRemoval> {
         let mut done = Vec::new();
         self.0.retain(|_, remembered| {
             let Some(start) = start(&remembered.proposed) else { return false };
@@ -131,17 +133,17 @@ mod tests {
 
     use super::*;
 
-    fn removal(from: u64, to: u64) -> Proposed {
+    fn removal(from: u64, to: u64) -> ProposedRemoval {
         let log = LogId { generation: Generation(1), partition: Partition(0) };
         let removal = Removal { from: Offset(from), to: Offset(to), setting: Setting::RetentionMs, bytes: 1 };
-        Proposed { log, place: Place::Log, removal }
+        ProposedRemoval { log, place: Place::Log, removal }
     }
 
     /// Regression: a slow group applied a removal after the leader had stopped waiting for the outcome. Neither the
     /// log of the node nor its metrics ever showed these records.
     #[test]
     fn a_removal_without_an_outcome_is_reported_once_after_it_has_happened() {
-        let mut unanswered = Unanswered::default();
+        let mut unanswered = UnansweredRemovals::default();
         assert_eq!(unanswered.note(removal(0, 10), false), []);
         assert_eq!(unanswered.check(|_| Some(Offset(0))), []);
         assert_eq!(unanswered.check(|_| Some(Offset(10))), [removal(0, 10)]);
@@ -152,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_later_removal_includes_or_proves_the_earlier_one() {
-        let mut unanswered = Unanswered::default();
+        let mut unanswered = UnansweredRemovals::default();
         assert_eq!(unanswered.note(removal(0, 10), false), []);
         assert_eq!(unanswered.note(removal(0, 20), true), [removal(0, 20)]);
         assert_eq!(unanswered.note(removal(20, 30), false), []);
@@ -162,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_removal_is_forgotten_with_its_log() {
-        let mut unanswered = Unanswered::default();
+        let mut unanswered = UnansweredRemovals::default();
         assert_eq!(unanswered.note(removal(0, 10), false), []);
         assert_eq!(unanswered.check(|_| None), []);
         assert!(unanswered.0.is_empty());

@@ -1,35 +1,37 @@
-//! Retention: removes the old records of each channel, within the limits of its settings.
+//! Retention: logs must not grow forever. This task removes the old records of each channel, within the
+//! limits of the channel's settings.
 //!
 //! | setting | keeps |
 //! |---|---|
 //! | `retention.ms` | the records that were appended within this time |
 //! | `retention.bytes` | the newest segment files of a partition that have this many bytes |
 //! | `retention.records` | this many of the newest records of a partition |
-//! | `retention.finished` | the records that a work queue has not finished, and all later ones |
-//! | `local.retention.ms`, `local.retention.bytes` | the same on the nodes; the archive keeps the others |
+//! | `retention.finished` | the records that a work queue has not finished, and all later records |
+//! | `local.retention.ms`, `local.retention.bytes` | on the nodes, only the records within this time or size; the archive keeps the older records |
 //!
-//! If several are set, a record is removed as soon as one of them no longer keeps it. In each pass, a
-//! task does this for the logs of the groups that this node leads:
+//! If several limits are set, a record is removed as soon as one of them no longer keeps it. In each pass,
+//! the task takes these steps for the logs of the raft groups that this node leads:
 //! 1. It reads the sizes and times of the segment files, on a thread that may block.
-//! 2. It proposes the new log start. So every replica removes the same segments, in the same order with
-//!    all other entries.
-//! 3. It proposes the end of a segment that is not full, but has an eighth of the time or of the records
-//!    to keep, or has reached `segment.ms`. So records expire even if nobody appends more.
+//! 2. It proposes the new log start. So every replica removes the same segments, in the same order with all
+//!    other entries.
+//! 3. It proposes the end of a segment that is not full, but has an eighth of the time or of the records to
+//!    keep, or has reached `segment.ms`. So records expire even if nobody appends more.
 //!
-//! [`NodeHandle::holds`] says which records a limit must leave, such as those of an open transaction.
+//! [`NodeHandle::holds`] says which records a limit must leave, such as the records of an open transaction.
 //!
-//! A proposal names offsets, not ages. If it is late or repeated, it removes nothing more. The task
-//! keeps no state that a new leader would need.
+//! A proposal names offsets, not ages. So a late or repeated proposal removes nothing more. The task keeps no
+//! state that a new leader would need.
 //!
-//! Before it proposes anything, it reads the settings again. So a limit that was removed removes no more
-//! records a moment later.
+//! Before the task proposes a removal or the end of a segment, it reads the settings again. So a moment after
+//! an operator has lifted a limit, that limit removes no more records.
 //!
-//! With an archive, every segment ends at some age. This task only finds what the local limits no longer keep.
-//! `super::archiving` reads those copies back and proposes the removal, because that waits for the store.
-//! The exception is [`WhenDiskFull::Remove`], after full disks have stopped the group for three passes. This task
-//! also measures the lag of the archive.
+//! With an archive, every segment ends at a configured age, so that it can be copied. This task only finds
+//! the records that the two local limits no longer keep. `super::archiving` reads those copies back and
+//! proposes the removal, because that waits for the store. The exception is [`DiskFullPolicy::Remove`]: after
+//! full disks have stopped the group for three passes, this task removes such records itself, even if the
+//! archive lacks them. This task also measures the lag of the archive.
 //!
-//! Not here: which segments a limit keeps (`super::limits`), and whose clock counts
+//! Not here: which segments a limit keeps (`super::limits`), and which time decides the age of a record
 //! ([`NodeHandle::expired_before`]).
 
 use std::sync::Arc;
@@ -43,12 +45,12 @@ use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
 use super::archiving::archived_logs::ArchivedLogs;
-use super::archiving::{Archives, Running};
+use super::archiving::{Archives, RunningArchive};
 use super::full_groups::FullGroups;
-use super::limits::{Due, Limits};
-use super::removals::{Place, Proposed};
-use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
-use crate::runtime::{NodeHandle, WhenDiskFull};
+use super::limits::{Limits, RetentionAction};
+use super::removals::{Place, ProposedRemoval};
+use super::scheduler::{LedLog, Rotation, Scheduler, Selection, Task};
+use crate::runtime::{DiskFullPolicy, NodeHandle};
 
 /// A new leader has this long to list the archive. Then the records that it has not found there count as missing.
 const LISTING_TIME: Duration = Duration::from_secs(30);
@@ -57,19 +59,19 @@ const LISTING_TIME: Duration = Duration::from_secs(30);
 pub(super) struct Retention {
     scheduler: Scheduler,
     archives: Arc<Archives>,
-    archive: Option<Running>,
+    archive: Option<RunningArchive>,
     limited: Selection<Limits>,
     rotation: Rotation,
     /// With an archive, every segment ends at this age.
     archive_ms: Option<u64>,
-    when_disk_full: WhenDiskFull,
+    when_disk_full: DiskFullPolicy,
     full: FullGroups,
     /// Since when some logs wait for their first listing.
     unlisted_since: Option<Duration>,
 }
 
 /// A log with limits.
-struct Limited {
+struct LimitedLog {
     group: GroupId,
     log: LogId,
     limits: Limits,
@@ -120,7 +122,7 @@ impl Retention {
             limited: Selection::new(),
             rotation: Rotation::default(),
             archive_ms: None,
-            when_disk_full: WhenDiskFull::Refuse,
+            when_disk_full: DiskFullPolicy::Refuse,
             full: FullGroups::default(),
             unlisted_since: None,
         }
@@ -135,24 +137,24 @@ impl Retention {
             self.limited = Selection::new();
         }
         self.archive_ms = archive_ms;
-        self.when_disk_full = config.map_or(WhenDiskFull::Refuse, |config| config.when_disk_full);
+        self.when_disk_full = config.map_or(DiskFullPolicy::Refuse, |config| config.when_disk_full);
     }
 
     /// Begins a pass: has the groups with a full disk take checkpoints, and returns the led logs with limits.
-    fn limited(&mut self) -> Vec<Limited> {
+    fn limited(&mut self) -> Vec<LimitedLog> {
         let led = self.scheduler.led_logs();
         self.full.count(&self.scheduler.node, led.groups.keys().copied());
         self.full.checkpoints_due().for_each(|group| self.scheduler.propose_checkpoint(group));
         let logs = self.limited.of(&led, |catalogue, channel| limits(catalogue, channel, self.archive_ms));
-        let limited = |&(Led { group, log, .. }, limits): &(Led, Limits)| {
-            let skips_archive = self.when_disk_full == WhenDiskFull::Remove && self.full.is_stopped(group);
-            Limited { group, log, limits, skips_archive }
+        let limited = |&(LedLog { group, log, .. }, limits): &(LedLog, Limits)| {
+            let skips_archive = self.when_disk_full == DiskFullPolicy::Remove && self.full.is_stopped(group);
+            LimitedLog { group, log, limits, skips_archive }
         };
         logs.iter().map(limited).collect()
     }
 
     /// `None` without an archive, and while the lag is unknown.
-    fn archive_lag_seconds(&mut self, scanned: &Scanned, now: Option<TimestampMs>) -> Option<u64> {
+    fn archive_lag_seconds(&mut self, scanned: &ScanResult, now: Option<TimestampMs>) -> Option<u64> {
         let node = &self.scheduler.node;
         let is_failing = node.archive_state(|state| state.failing.is_some())?;
         let at = node.clock().now();
@@ -167,20 +169,27 @@ impl Retention {
     }
 
     /// Selects what to propose in this pass, removals first. Leaves out what other limits had made due.
-    fn selected(&mut self, catalogue: &Catalogue, mut due: Vec<(Limited, Due)>) -> Vec<(Limited, Due)> {
-        let ends_segment = |due: &Due| matches!(due, Due::SegmentEnd { .. });
+    fn selected(
+        &mut self,
+        catalogue: &Catalogue,
+        mut due: Vec<(LimitedLog, RetentionAction)>,
+    ) -> Vec<(LimitedLog, RetentionAction)> {
+        let ends_segment = |due: &RetentionAction| matches!(due, RetentionAction::SegmentEnd { .. });
         let may_rely_on_archive = self
             .archive
             .as_ref()
             .is_some_and(|archive| self.scheduler.node.may_rely_on(&archive.link, catalogue));
-        due.retain(|(_, due)| may_rely_on_archive || !matches!(due, Due::LocalStart(_) | Due::Gap { .. }));
+        due.retain(|(_, due)| {
+            may_rely_on_archive
+                || !matches!(due, RetentionAction::LocalStart(_) | RetentionAction::Gap { .. })
+        });
         due.retain(|(limited, due)| {
             let channel = catalogue.channel_of(limited.log.generation);
             let current = channel.and_then(|channel| limits(catalogue, channel, self.archive_ms));
             // The end of a segment needs disk space, and the removals behind it would wait.
             let must_wait = ends_segment(due) && self.scheduler.node.is_out_of_space(limited.group);
             let is_needed =
-                matches!(due, Due::Start(removal) if !removal.is_allowed(&self.scheduler.node, limited.log));
+                matches!(due, RetentionAction::Start(removal) if !removal.is_allowed(&self.scheduler.node, limited.log));
             let has_moved = self.scheduler.node.group_of(limited.log) != Some(limited.group);
             current == Some(limited.limits) && !has_moved && !must_wait && !is_needed
         });
@@ -188,14 +197,18 @@ impl Retention {
         due
     }
 
-    fn propose(&self, limited: &Limited, due: Due) -> impl Future<Output = Option<Outcome>> + use<> {
-        if let Due::Gap { from, to } = due {
+    fn propose(
+        &self,
+        limited: &LimitedLog,
+        due: RetentionAction,
+    ) -> impl Future<Output = Option<Outcome>> + use<> {
+        if let RetentionAction::Gap { from, to } = due {
             // Before the proposal, because its outcome may get lost.
             let log = limited.log;
             let catalogue = self.scheduler.node.catalogue();
             tracing::error!(
                 %log, channel = catalogue.name_of(log.generation), %from, %to,
-                "E1254 log {log}: removing the records {from}..{to}, although they may not be archived: the disks \
+                "E1254 {log:#}: removing the records {from}..{to}, although they may not be archived: the disks \
                  are full, and `archive.when_disk_full` is `remove`; make the archive available or add disk space"
             );
 
@@ -218,23 +231,24 @@ fn limits(catalogue: &Catalogue, channel: &Channel, archive_ms: Option<u64>) -> 
 }
 
 /// Reports what a proposal with this `outcome` has removed.
-fn report(scheduler: &Scheduler, log: LogId, due: Due, outcome: Option<&Outcome>) {
+fn report(scheduler: &Scheduler, log: LogId, due: RetentionAction, outcome: Option<&Outcome>) {
     let node = &scheduler.node;
-    let note = |place, removal| scheduler.removals.note(node, Proposed { log, place, removal }, outcome);
+    let note =
+        |place, removal| scheduler.removals.note(node, ProposedRemoval { log, place, removal }, outcome);
     match due {
-        Due::Start(removal) => note(Place::Log, removal),
-        Due::LocalStart(removal) => note(Place::Nodes, removal),
-        Due::Gap { from, to } if matches!(outcome, Some(Outcome::LogStartSet { .. })) => {
+        RetentionAction::Start(removal) => note(Place::Log, removal),
+        RetentionAction::LocalStart(removal) => note(Place::Nodes, removal),
+        RetentionAction::Gap { from, to } if matches!(outcome, Some(Outcome::LogStartSet { .. })) => {
             node.metrics().archive_skipped_records.inc_by(to.get().saturating_sub(from.get()));
         }
-        Due::Gap { .. } | Due::SegmentEnd { .. } => {}
+        RetentionAction::Gap { .. } | RetentionAction::SegmentEnd { .. } => {}
     }
 }
 
 /// What the segment files of the logs show.
 #[derive(Default)]
-struct Scanned {
-    due: Vec<(Limited, Due)>,
+struct ScanResult {
+    due: Vec<(LimitedLog, RetentionAction)>,
     /// The append time of the oldest record that waits for the archive.
     unarchived_since: Option<TimestampMs>,
     /// Whether some sealed segments may only seem to wait, because the archive was not asked for them yet.
@@ -243,12 +257,12 @@ struct Scanned {
 
 /// Scans the segment files of `logs`. May block on them.
 fn scan(
-    logs: Vec<Limited>,
+    logs: Vec<LimitedLog>,
     scheduler: &Scheduler,
     archived: Option<&ArchivedLogs>,
     now: Option<TimestampMs>,
-) -> Scanned {
-    let mut scanned = Scanned::default();
+) -> ScanResult {
+    let mut scanned = ScanResult::default();
     for limited in logs {
         let Some(reader) = scheduler.node.reader(limited.log) else { continue };
         let (since, due) = scheduler.with_segments(limited.log, |segments| {
@@ -265,7 +279,7 @@ fn scan(
     scanned
 }
 
-impl Limited {
+impl LimitedLog {
     /// What this task must propose for the log. Passes on to archiving what has to be read back first.
     fn due(
         &self,
@@ -274,7 +288,7 @@ impl Limited {
         segments: &mut OldSegments,
         archived: Option<&ArchivedLogs>,
         now: Option<TimestampMs>,
-    ) -> Option<Due> {
+    ) -> Option<RetentionAction> {
         let Self { log, limits, skips_archive, .. } = *self;
         let tombstones = node.compaction_goal(log).unwrap_or_default().tombstones;
         let removal = limits.removal(
@@ -288,7 +302,7 @@ impl Limited {
 
         let reads_back = !skips_archive && !seeded!(RemoveUnarchived);
         let due = match (removal, archived) {
-            (Some(Due::LocalStart(removal)), Some(archived)) if reads_back => {
+            (Some(RetentionAction::LocalStart(removal)), Some(archived)) if reads_back => {
                 archived.ask_removal(log, limits, removal);
                 None
             }

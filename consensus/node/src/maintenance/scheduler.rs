@@ -1,18 +1,22 @@
-//! Runs the tasks of maintenance, and has what they share.
+//! Runs the maintenance tasks. A node may lead thousands of logs, so the tasks share the work of finding and
+//! examining them:
 //!
-//! - **The led logs.** The list is built once for all tasks, and again only after a channel, a setting or a leader
-//!   has changed. A task keeps the logs whose settings concern it in a [`Selection`]. So a pass costs nothing
-//!   for the other logs.
+//! - **The logs that this node leads.** The list is built once for all tasks, and again only after a channel,
+//!   a setting or a leader has changed. A task keeps the logs whose settings concern it in a [`Selection`].
+//!   So a pass costs nothing for the other logs.
 //! - **The segments** of these logs: their sizes and times. Each file is examined once.
-//! - **Proposals.** One pass makes at most [`PROPOSALS_MAX`], and the logs take turns ([`Rotation`]).
-//! - **The removals** whose proposals had no outcome in time ([`Removals`]).
+//! - **Proposals.** One pass of a task makes at most [`PROPOSALS_MAX`], so that it does not flood the raft
+//!   groups. The logs take turns ([`Rotation`]).
+//! - **Unconfirmed removals** ([`Removals`]). A raft group may apply a removal of old records after its
+//!   proposal has timed out. The node remembers such a removal, so that it can still report it to operators.
 //!
-//! The tasks never wait for each other, except while one of them reads the segments of the same log.
+//! The scheduler makes a task wait for another task only while both examine the segments of the same log.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_consensus::core::Role;
 use tidelog_engine::log::OldSegments;
 use tidelog_state::channels::{Channel, ChannelState};
@@ -23,7 +27,6 @@ use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, Term};
 
 use super::removals::Removals;
-use crate::mutex::locked;
 use crate::runtime::{NodeHandle, Pace};
 
 /// How long a task waits for the newest settings, and for the outcome of a proposal.
@@ -39,7 +42,7 @@ pub(super) trait Task: Send + 'static {
 
 /// A log that this node leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Led {
+pub(super) struct LedLog {
     pub(super) group: GroupId,
     pub(super) term: Term,
     pub(super) log: LogId,
@@ -51,14 +54,14 @@ pub(super) struct LedLogs {
     catalogue: Arc<Catalogue>,
     pub(super) groups: BTreeMap<GroupId, Term>,
     /// Sorted by log.
-    pub(super) logs: Vec<Led>,
+    pub(super) logs: Vec<LedLog>,
 }
 
 impl LedLogs {
     fn new(catalogue: Arc<Catalogue>, groups: BTreeMap<GroupId, Term>) -> Self {
         let active = catalogue.channels().filter(|channel| channel.state == ChannelState::Active);
-        let led = |(log, group)| Some(Led { group, term: *groups.get(&group)?, log });
-        let mut logs: Vec<Led> = active.flat_map(Channel::logs).filter_map(led).collect();
+        let led = |(log, group)| Some(LedLog { group, term: *groups.get(&group)?, log });
+        let mut logs: Vec<LedLog> = active.flat_map(Channel::logs).filter_map(led).collect();
         logs.sort_unstable_by_key(|led| led.log);
         Self { catalogue, groups, logs }
     }
@@ -129,13 +132,13 @@ impl Scheduler {
         let statuses = self.node.group_status();
         let led = statuses.iter().filter(|status| status.role == Role::Leader && status.serves);
         let groups = led.map(|status| (status.group, status.term)).collect();
-        locked(&self.cache).led_logs(self.node.catalogue(), groups)
+        self.cache.lock().led_logs(self.node.catalogue(), groups)
     }
 
     /// Calls `read` with what is known about the segment files of a led log.
     pub(super) fn with_segments<T>(&self, log: LogId, read: impl FnOnce(&mut OldSegments) -> T) -> T {
-        let segments = locked(&self.cache).segments(log);
-        read(&mut locked(&segments))
+        let segments = self.cache.lock().segments(log);
+        read(&mut segments.lock())
     }
 
     /// The catalogue with all settings that were committed before the call. `None` if that takes too long,
@@ -178,10 +181,10 @@ impl Scheduler {
 
 /// The led logs whose settings concern one task, each with these settings.
 #[derive(Debug)]
-pub(super) struct Selection<T>(Option<(Arc<LedLogs>, Selected<T>)>);
+pub(super) struct Selection<T>(Option<(Arc<LedLogs>, SelectedLogs<T>)>);
 
 /// Sorted by log.
-pub(super) type Selected<T> = Arc<[(Led, T)]>;
+pub(super) type SelectedLogs<T> = Arc<[(LedLog, T)]>;
 
 impl<T: Copy> Selection<T> {
     pub(super) const fn new() -> Self {
@@ -194,7 +197,7 @@ impl<T: Copy> Selection<T> {
         &mut self,
         led: &Arc<LedLogs>,
         settings: impl Fn(&Catalogue, &Channel) -> Option<T>,
-    ) -> Selected<T> {
+    ) -> SelectedLogs<T> {
         if let Some((_, selected)) = self.0.as_ref().filter(|(known, _)| Arc::ptr_eq(known, led)) {
             return Arc::clone(selected);
         }
@@ -204,7 +207,7 @@ impl<T: Copy> Selection<T> {
             let found = settings(&led.catalogue, led.catalogue.channel_of(logs.first()?.log.generation)?)?;
             Some(logs.iter().map(move |led| (*led, found)))
         });
-        let selected: Selected<T> = with_settings.flatten().collect();
+        let selected: SelectedLogs<T> = with_settings.flatten().collect();
         self.0 = Some((Arc::clone(led), Arc::clone(&selected)));
         selected
     }

@@ -1,10 +1,10 @@
-//! Regular scrubs: a task that reads and verifies all data of the node once per interval, so that damage
-//! is found while other replicas still have the data.
+//! Regular scrubs. Damage in data that nobody reads could stay unnoticed until the other replicas have lost
+//! that data too. So a task reads and verifies all data of the node once per interval.
 //!
-//! 1. From time to time, the task lists the segments and groups of this node, and stores the progress
-//!    (`progress`).
-//! 2. It verifies one part after the other (`reading`), from the disk instead of the page cache,
-//!    in small pieces with pauses. The scrub of a damaged log, which the runtime starts, goes first.
+//! 1. From time to time, the task lists the *parts* of this node's data, and stores the progress
+//!    (`progress`). A part is one segment, or the checkpoints and the raft log of one raft group.
+//! 2. It verifies one part after the other (`reading`), from the disk instead of the page cache, in small
+//!    pieces with pauses. If the runtime scrubs a log because a read has found damage there, this task waits.
 //!
 //! Not here: the order and the pace (`schedule`).
 
@@ -34,7 +34,7 @@ const SAVE_EVERY: Duration = Duration::from_secs(600);
 const PUBLISH_EVERY: Duration = Duration::from_secs(60);
 /// Longest rest after a slow read. The disk may have hung only once.
 const REST_MAX: Duration = Duration::from_secs(60);
-/// All of these are at most this part of the interval.
+/// Each of the times above is at most the scrub interval divided by this number.
 const PART_OF_INTERVAL: u32 = 20;
 
 /// The task and its memory.

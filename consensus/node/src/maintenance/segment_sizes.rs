@@ -1,15 +1,18 @@
-//! Gives each led log the segment size of its channel.
+//! An operator can change `segment.bytes` of a channel. This task passes the new size on to each log that
+//! this node leads.
 //!
-//! The size is an entry of the log's own group, so every replica changes it between the same two appends.
+//! The task proposes the size to the raft group of the log, so every replica changes the size between the
+//! same two appends.
 //!
-//! After a change of channels, settings or leaders, the task checks all logs until none differs. From then on a
-//! pass checks only a few, in turn. That is enough for the rare cases that remain, such as a late proposal.
+//! After a change of channels, settings or leaders, the task checks all logs until none differs. From then on
+//! a pass checks only a few logs, in turn. That is enough for the rare cases that remain, such as a late
+//! proposal.
 
 use std::sync::Arc;
 
 use tidelog_state::logs::LogCommand;
 
-use super::scheduler::{Led, PROPOSALS_MAX, Scheduler, Selected, Selection, Task};
+use super::scheduler::{LedLog, PROPOSALS_MAX, Scheduler, SelectedLogs, Selection, Task};
 
 /// Number of logs that a pass checks if all had their sizes before.
 const IN_TURN: usize = 64;
@@ -25,12 +28,16 @@ pub(super) struct SegmentSizes {
 enum Checks {
     All,
     /// No log of this list has differed. The next check begins at this place in it.
-    InTurn(Selected<u64>, usize),
+    InTurn(SelectedLogs<u64>, usize),
 }
 
 impl Checks {
     /// Returns the next logs of `wanted` whose size `differs`.
-    fn differing(&mut self, wanted: Selected<u64>, differs: impl Fn(&(Led, u64)) -> bool) -> Vec<(Led, u64)> {
+    fn differing(
+        &mut self,
+        wanted: SelectedLogs<u64>,
+        differs: impl Fn(&(LedLog, u64)) -> bool,
+    ) -> Vec<(LedLog, u64)> {
         let (from, count) = match self {
             Self::InTurn(known, from) if Arc::ptr_eq(known, &wanted) => (*from, IN_TURN),
             Self::InTurn(..) | Self::All => (0, wanted.len()),
@@ -54,7 +61,7 @@ impl Task for SegmentSizes {
         let Self { scheduler, wanted, checks } = self;
         let sizes =
             wanted.of(&scheduler.led_logs(), |catalogue, channel| Some(catalogue.segment_bytes(channel)));
-        let differs = |(led, bytes): &(Led, u64)| {
+        let differs = |(led, bytes): &(LedLog, u64)| {
             scheduler.node.reader(led.log).is_some_and(|reader| reader.segment_bytes() != *bytes)
         };
         let mut proposed = Vec::new();
@@ -79,14 +86,14 @@ mod tests {
     #[test]
     fn a_pass_checks_all_logs_only_after_a_change_or_a_difference() {
         let log = |partition| LogId { generation: Generation(1), partition: Partition(partition) };
-        let list = || -> Selected<u64> {
+        let list = || -> SelectedLogs<u64> {
             (0..100)
-                .map(|partition| (Led { group: GroupId(1), term: Term(1), log: log(partition) }, 1))
+                .map(|partition| (LedLog { group: GroupId(1), term: Term(1), log: log(partition) }, 1))
                 .collect()
         };
         let wanted = list();
         let mut checks = Checks::All;
-        let mut pass = |wanted: &Selected<u64>, wrong: Option<u32>| {
+        let mut pass = |wanted: &SelectedLogs<u64>, wrong: Option<u32>| {
             let checked = Cell::new(0);
             let found = checks.differing(Arc::clone(wanted), |(led, _)| {
                 checked.set(checked.get() + 1);

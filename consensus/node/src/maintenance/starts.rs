@@ -1,11 +1,15 @@
-//! Shows what holds the start of each log. It makes the decisions of a pass of retention, and proposes nothing.
+//! Tells an operator why the old records of a log are still there: which setting or *hold* keeps the log
+//! start where it is. A hold is another reason to keep records, such as an open transaction, a work queue or
+//! a backup.
+//!
+//! This module makes the same decisions as a pass of retention, but proposes nothing.
 
 use tidelog_engine::log::OldSegments;
 use tidelog_messages::protocol::{HeldStart, Holder, LogStarts};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 
 use super::limits::{Decision, Limits};
-use crate::runtime::{NodeHandle, Removable, Remover};
+use crate::runtime::{NodeHandle, RemovalBound, Remover};
 
 impl NodeHandle {
     /// The starts of the logs of a channel that this node leads, by partition. Empty while the node stops.
@@ -32,7 +36,7 @@ fn starts(node: &NodeHandle, log: LogId, limits: &Limits) -> Option<LogStarts> {
     let in_archive = node.holds_in_archive(log);
     let decisions = limits.decide(&reader, &mut OldSegments::default(), &holds, |ms| node.expired_before(ms));
     let (local, others): (Vec<_>, Vec<_>) = decisions.into_iter().partition(Decision::is_local);
-    let Removable { end, hold } = in_archive.removable(Remover::Archive, Offset::ZERO..reader.end());
+    let RemovalBound { end, hold } = in_archive.removable(Remover::Archive, Offset::ZERO..reader.end());
     Some(LogStarts {
         partition: log.partition,
         log: held(node.log_start(log)?, &others),

@@ -1,10 +1,14 @@
-//! Shows which records new limits would no longer keep. It proposes nothing.
+//! A stricter retention limit removes records for good. So before the change, this module shows which records
+//! the new limits would no longer keep. It proposes nothing.
 //!
-//! Only the limits that get stricter count. They count single records, because retention ends segments until it can remove
-//! them. Open transactions and running backups only delay a removal, so they save no record here.
+//! Only the limits that get stricter count. The result is not rounded to whole segments, because retention
+//! ends segments until it can remove all such records. There are two estimates: a size limit assumes equally
+//! long records within a segment, and an archived segment counts as too old if its first record is. Open
+//! transactions and running backups only delay a removal, so they save no record here.
 //!
 //! 1. [`StricterLimits::first_kept`] examines the records on the nodes.
-//! 2. If the limits keep all of these, [`LimitsInArchive::first_kept`] examines the manifests of the older segments.
+//! 2. If the limits keep all of these records, [`LimitsInArchive::first_kept`] examines the older segments
+//!    that only the archive has. It reads only their manifests, which have their sizes and times.
 
 use std::ops::Range;
 

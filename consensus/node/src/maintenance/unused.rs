@@ -1,21 +1,24 @@
 //! Deletes channels that nobody has used for the time in their setting `delete.unused.ms`.
 //!
 //! A channel is in use while clients append to it or fetch from it, also if a fetch only waits for new
-//! records. The catalogue has the time of the last use, in the setting `last.used.ms`:
-//! 1. Each node notices what its clients use. It records a use if the last recorded one is older than a
+//! records. The catalogue (the cluster's replicated metadata) has the time of the last use, in the setting
+//! `last.used.ms`:
+//! 1. Each node notices what its clients use. It records a use if the last recorded use is older than a
 //!    sixteenth of the limit.
-//! 2. The leader of the meta group deletes a channel if the last recorded use is older than the limit and
-//!    an eighth of it. So a use that is not recorded yet is younger than the limit, and the channel stays.
+//! 2. The leader of the meta group (the raft group that replicates the catalogue) deletes a channel if the
+//!    last recorded use is older than the limit plus an eighth of the limit. So a use that is not recorded
+//!    yet is younger than the limit, and the channel stays.
 //!
-//! The leader of a work queue notes a use while it has unfinished records or dead letters. It always notes one of the
-//! group's dead-letter channel. While a log with queues has no leader, nobody does that, so both channels count as used.
+//! The leader of a work queue notes a use while it has unfinished records or dead letters. It always notes a
+//! use of the share group's dead-letter channel, which has the jobs that were given up. While a log with
+//! queues has no leader, nobody notes these uses. So its channel and the dead-letter channel count as used.
 //!
 //! A channel without a recorded use counts as used now. A change of the limit removes the recorded use
 //! (`tidelog_state::machine`), so the time begins when the limit is set.
 //!
 //! While the cluster is down, nobody can use a channel. So a leader deletes nothing before it has led for a
-//! while ([`grace_ms`]), and clients had the time to connect again. It deletes nothing while removal by age
-//! pauses ([`NodeHandle::expired_before`]).
+//! while ([`grace_ms`]), and clients had the time to connect again. It also deletes nothing while the clocks
+//! of the nodes are in doubt ([`NodeHandle::expired_before`]).
 //!
 //! # Limits
 //! If a node cannot reach the leader of the meta group for the whole time, nobody else learns what its
@@ -55,7 +58,7 @@ pub(super) struct UnusedChannels {
 
 /// What a channel with a limit needs now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
+enum ChannelAction {
     /// Its last use is recorded.
     Record,
     /// It is deleted.
@@ -80,12 +83,14 @@ impl Task for UnusedChannels {
         }
 
         let mut all_due = all_due(&catalogue, self.limited(&catalogue), &used, led_ms, now);
-        all_due.retain(|(generation, due)| *due != Due::Delete || self.has_expired(&catalogue, *generation));
+        all_due.retain(|(generation, due)| {
+            *due != ChannelAction::Delete || self.has_expired(&catalogue, *generation)
+        });
         // The limit may have been removed a moment ago.
-        if all_due.iter().any(|(_, due)| *due == Due::Delete)
+        if all_due.iter().any(|(_, due)| *due == ChannelAction::Delete)
             && !self.node.confirm_catalogue(ANSWER_MAX).await
         {
-            all_due.retain(|(_, due)| *due != Due::Delete);
+            all_due.retain(|(_, due)| *due != ChannelAction::Delete);
         }
 
         let mut is_late = false;
@@ -168,14 +173,20 @@ impl UnusedChannels {
     }
 
     /// Returns whether the meta group has answered.
-    async fn send(&self, catalogue: &Catalogue, generation: Generation, due: Due, now: TimestampMs) -> bool {
+    async fn send(
+        &self,
+        catalogue: &Catalogue,
+        generation: Generation,
+        due: ChannelAction,
+        now: TimestampMs,
+    ) -> bool {
         let command = match due {
-            Due::Record => {
+            ChannelAction::Record => {
                 let set = Settings::from([(Setting::LastUsedMs, now.get())]);
                 let change = ChannelChange::Settings { set, reset: Vec::new() };
                 MetaCommand::ChangeChannel { generation, change }
             }
-            Due::Delete => {
+            ChannelAction::Delete => {
                 let reason = Some("nobody has used it for the time in `delete.unused.ms`".to_owned());
                 MetaCommand::DeleteChannels(vec![generation])
                     .caused_by(Cause { reason, ..self.node.cause(None) })
@@ -209,11 +220,11 @@ fn all_due(
     used: &BTreeSet<Generation>,
     led_ms: Option<i64>,
     now: TimestampMs,
-) -> Vec<(Generation, Due)> {
+) -> Vec<(Generation, ChannelAction)> {
     let due = |channel: &Channel| Some((channel.generation, due_of(catalogue, channel, used, led_ms, now)?));
     let channels = channels.iter().filter_map(|generation| catalogue.channel_of(*generation));
     let mut all_due: Vec<_> = channels.filter_map(due).collect();
-    all_due.sort_by_key(|(_, due)| *due == Due::Delete);
+    all_due.sort_by_key(|(_, due)| *due == ChannelAction::Delete);
     all_due
 }
 
@@ -224,7 +235,7 @@ fn due_of(
     used: &BTreeSet<Generation>,
     led_ms: Option<i64>,
     now: TimestampMs,
-) -> Option<Due> {
+) -> Option<ChannelAction> {
     let limit = limit_ms(catalogue, channel)?;
     if channel.state != ChannelState::Active {
         return None;
@@ -232,16 +243,16 @@ fn due_of(
 
     let is_used = used.contains(&channel.generation);
     if channel.settings.get(Setting::LastUsedMs).is_none() {
-        return (is_used || led_ms.is_some()).then_some(Due::Record);
+        return (is_used || led_ms.is_some()).then_some(ChannelAction::Record);
     }
 
     let unused = now.get().saturating_sub(channel.settings.number(Setting::LastUsedMs));
     if is_used {
-        return (unused > limit / RECORDED_AFTER).then_some(Due::Record);
+        return (unused > limit / RECORDED_AFTER).then_some(ChannelAction::Record);
     }
 
     let has_waited = led_ms.is_some_and(|led| led >= grace_ms(limit));
-    (has_waited && unused > limit.saturating_add(limit / DELETED_AFTER)).then_some(Due::Delete)
+    (has_waited && unused > limit.saturating_add(limit / DELETED_AFTER)).then_some(ChannelAction::Delete)
 }
 
 #[cfg(test)]
@@ -276,25 +287,29 @@ mod tests {
         };
 
         let begin = 5_000_000_000;
-        assert_eq!(due(&catalogue, &[], true, begin), Some(Due::Record), "the time begins with the limit");
+        assert_eq!(
+            due(&catalogue, &[], true, begin),
+            Some(ChannelAction::Record),
+            "the time begins with the limit"
+        );
         assert_eq!(due(&catalogue, &[], false, begin), None);
         set(&mut catalogue, Setting::LastUsedMs, begin);
         assert_eq!(due(&catalogue, &[1], false, begin + LIMIT / 16), None, "recorded a moment ago");
-        assert_eq!(due(&catalogue, &[1], false, begin + LIMIT / 16 + 1), Some(Due::Record));
+        assert_eq!(due(&catalogue, &[1], false, begin + LIMIT / 16 + 1), Some(ChannelAction::Record));
 
         let last = begin + LIMIT + LIMIT / 8;
         assert_eq!(due(&catalogue, &[], true, last), None, "a use in the first 16th may not be recorded");
-        assert_eq!(due(&catalogue, &[], true, last + 1), Some(Due::Delete));
+        assert_eq!(due(&catalogue, &[], true, last + 1), Some(ChannelAction::Delete));
         assert_eq!(due(&catalogue, &[], false, last + 1), None, "only the leader deletes");
-        assert_eq!(due(&catalogue, &[1], true, last + 1), Some(Due::Record), "used just now");
+        assert_eq!(due(&catalogue, &[1], true, last + 1), Some(ChannelAction::Record), "used just now");
 
         set(&mut catalogue, Setting::DeleteUnusedMs, -1);
         assert_eq!(due(&catalogue, &[], true, i64::MAX), None);
         set(&mut catalogue, Setting::DeleteUnusedMs, LIMIT / 2);
-        assert_eq!(due(&catalogue, &[], true, i64::MAX), Some(Due::Record), "the time begins anew");
+        assert_eq!(due(&catalogue, &[], true, i64::MAX), Some(ChannelAction::Record), "the time begins anew");
         set(&mut catalogue, Setting::LastUsedMs, begin);
         set(&mut catalogue, Setting::DeleteUnusedMs, LIMIT / 2);
-        assert_eq!(due(&catalogue, &[], true, i64::MAX), Some(Due::Delete), "the same limit again");
+        assert_eq!(due(&catalogue, &[], true, i64::MAX), Some(ChannelAction::Delete), "the same limit again");
     }
 
     /// The cluster was down for longer than the limit, and no client is connected yet.
@@ -308,6 +323,6 @@ mod tests {
             all_due(&catalogue, &[Generation(1)], &BTreeSet::new(), Some(led_ms), TimestampMs(9_000_000_000))
         };
         assert_eq!(due(299_999), []);
-        assert_eq!(due(300_000), [(Generation(1), Due::Delete)]);
+        assert_eq!(due(300_000), [(Generation(1), ChannelAction::Delete)]);
     }
 }

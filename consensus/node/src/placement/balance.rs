@@ -1,18 +1,22 @@
-//! The next steps towards equal shares. `docs/design/balance.md` has the reasons.
+//! Some nodes may lead or store much more than others, for example after a node has joined. This module plans
+//! the next steps towards equal shares. `docs/design/balance.md` has the reasons.
 //!
 //! 1. Choose other leaders. That copies nothing.
-//! 2. Halve large groups that should move, but only as many as the balance needs. Nothing moves before these splits are done.
+//! 2. Split large raft groups that should move into two halves, but only as many as the balance needs.
+//!    Nothing moves before these splits are done.
 //! 3. Move replicas, within the rules for zones, and only to disks with space.
-//! 4. If none of that helps, split off the parts that would.
+//! 4. If none of that helps, split off the logs whose move would help.
 //! 5. If all voters of a busy group lead too much, move a replica to a node that can lead it.
 //!
-//! A step needs a node beyond its tolerance, and must lower the cost of [`super::shares`]. So with the same loads the steps end, and
-//! a balanced cluster moves nothing. Running moves count as done, so any leader can continue from the catalogue.
+//! A step is taken only if a node is further from its fair share than the tolerance allows. The step must
+//! also lower the *cost*, which sums the squared distances of the nodes from their fair shares
+//! ([`super::shares`]). So with the same loads the steps end, and a balanced cluster moves nothing. Running
+//! moves count as done, so any leader can continue from the catalogue (the cluster's replicated metadata).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_state::cluster::{Replication, Want};
+use tidelog_state::cluster::{Replication, WantedRole};
 use tidelog_state::command::{LOGS_PER_ENTRY_MAX, MetaCommand};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId};
@@ -41,7 +45,7 @@ const TRIAL_SWEEPS_MAX: usize = 16;
 /// Nodes store three times what they lead. This factor makes the squares of both comparable.
 const LEADER_FACTOR: i64 = 9;
 
-/// A step for a group or a part of it. The best one is the lowest.
+/// A step for a group or a part of it. A lower value is a better step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Shift {
     /// The change of the cost of what the nodes store.
@@ -276,7 +280,10 @@ impl Round<'_> {
                     self.shares.set_leader(group, leader);
                 } else if self.changing.is_empty() {
                     // The voter on the node with the most replicas leaves for it.
-                    self.propose(group, MetaCommand::PlaceReplica { group, node: to, want: Want::Voter });
+                    self.propose(
+                        group,
+                        MetaCommand::PlaceReplica { group, node: to, want: WantedRole::Voter },
+                    );
                 }
             }
         }

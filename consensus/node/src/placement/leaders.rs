@@ -1,16 +1,21 @@
-//! The preferred leader of each group. Every node computes the same result, and each node leads
-//! about the same number of groups, unless the planner has chosen their leaders. A node that an operator keeps
-//! leaders off is preferred only if the group has no other voter.
+//! A leader has more work than a follower, so each node should lead about the same number of raft groups.
+//! This module computes the preferred leader of each group.
 //!
-//! 1. The groups are assigned in the order of their ids. Candidates are the nodes with a voter that
-//!    stays. The candidate with the fewest groups so far wins. Ties are broken by the group id, so
-//!    most groups keep their leader when a node joins or leaves.
-//! 2. A node with few groups takes one from a node that leads at least two more. If they share no
-//!    group, the exchange goes through other nodes, each of which takes one group and gives one.
+//! Every node computes the same result. If the balancing (`super::balance`) has stored a leader for a group
+//! in the catalogue (the cluster's replicated metadata), that choice counts instead. In a cluster that
+//! balances by load, the meta group (the raft group that replicates the catalogue) prefers its candidate with
+//! the lowest node id, because its leader keeps the history of the loads in memory. An operator can keep
+//! leaders off a node. That node is preferred only if the group has no other voter.
+//!
+//! 1. The groups are assigned in the order of their ids. Candidates are the active nodes with a voter that is
+//!    not about to leave. The candidate with the fewest groups so far wins. Ties are broken by the group id,
+//!    so most groups keep their leader when a node joins or leaves.
+//! 2. A node with few groups takes a group from a node that leads at least two more. If the two nodes share
+//!    no group, the exchange goes through other nodes, each of which takes one group and gives one away.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tidelog_state::cluster::{GroupPlacement, NodeState, Want};
+use tidelog_state::cluster::{GroupPlacement, NodeState, WantedRole};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId};
 
@@ -19,7 +24,7 @@ use super::removal::voters_of;
 /// The preferred leader of each group. A group without a voter that stays has none.
 #[must_use]
 pub fn preferred_leaders(catalogue: &Catalogue) -> BTreeMap<GroupId, NodeId> {
-    let mut spread = Spread::default();
+    let mut spread = LeaderAssignment::default();
     for (group, placement) in catalogue.groups() {
         spread.give(group, candidates(catalogue, group, placement));
     }
@@ -77,7 +82,7 @@ fn candidates(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement)
 
 /// The nodes with a voter of the group that stays, ascending.
 fn staying(catalogue: &Catalogue, placement: &GroupPlacement) -> Vec<NodeId> {
-    let voters = placement.wanted().filter(|(_, replica)| replica.want == Want::Voter);
+    let voters = placement.wanted().filter(|(_, replica)| replica.want == WantedRole::Voter);
     let nodes = voters.map(|(_, replica)| replica.node);
     let mut staying: Vec<NodeId> =
         nodes.filter(|node| catalogue.node_state(*node) == Some(NodeState::Active)).collect();
@@ -87,7 +92,7 @@ fn staying(catalogue: &Catalogue, placement: &GroupPlacement) -> Vec<NodeId> {
 }
 
 #[derive(Default)]
-struct Spread {
+struct LeaderAssignment {
     leaders: BTreeMap<GroupId, NodeId>,
     /// Number of groups that each node leads. Includes every node that could lead one.
     led: BTreeMap<NodeId, usize>,
@@ -95,7 +100,7 @@ struct Spread {
     able: BTreeMap<NodeId, Vec<GroupId>>,
 }
 
-impl Spread {
+impl LeaderAssignment {
     fn led(&self, node: NodeId) -> usize {
         self.led.get(&node).copied().unwrap_or(0)
     }

@@ -1,11 +1,12 @@
-//! The loads of a cluster, as the leader of the meta group keeps them in memory.
+//! To balance the cluster, the leader of the meta group (the raft group that replicates the cluster's
+//! metadata) must know the load of each log and node. It keeps these loads in memory.
 //!
-//! In each round, every node reports its disk, and the size and rate of each log that it leads. A log without a report keeps its
-//! last values. One that never had a report is unknown.
+//! In each round, every node reports its disk, and the size and rate of each log that it leads. A log without
+//! a report keeps its last values. The load of a log that never had a report is unknown.
 //!
-//! The planner uses **steady rates**. The steady rate of a log changes only if all of its last [`PERIODS`] periods were above it, or
-//! all below it. So noise, a burst and a short pause change nothing. The periods of all logs end together, so a load that begins
-//! on all nodes never looks like an imbalance.
+//! The planner uses **steady rates**. The steady rate of a log changes only if all of its last [`PERIODS`]
+//! periods were above that rate, or all below it. So noise, a burst and a short pause change nothing. The
+//! periods of all logs end together, so a load that begins on all nodes never looks like an imbalance.
 //!
 //! Not here: measuring and asking (`crate::runtime`).
 

@@ -1,16 +1,18 @@
-//! The replicas that a node should start and stop.
+//! The catalogue (the cluster's replicated metadata) says which replicas each node should have. This module
+//! compares that with the running replicas of one node, and returns the replicas to start and to stop.
 //!
-//! A replica starts **as genesis** if it is one of the group's first members, because every node
-//! can build the group's first checkpoint. Every other replica starts **blank** and gets a
-//! snapshot.
+//! A replica starts **as genesis** if it is one of the raft group's first members, because every node can
+//! build the group's first checkpoint. Every other replica starts **blank** and gets a snapshot, unless the
+//! split that created its group has left a checkpoint on this node.
 //!
-//! A replica that is to leave runs until the catalogue drops it, because its group may still need
-//! its vote. A replica that the catalogue does not have is stopped.
+//! A replica that is to leave runs until the catalogue drops it, because its group may still need its vote. A
+//! replica is stopped once the catalogue shows that it has left. A catalogue that is too old to know a
+//! replica does not stop it.
 //!
-//! Starting a replacement deletes the data of the previous replica on this node. So it starts only
-//! after the group has added it as a member: then a majority has all entries without the previous
-//! replica. Before that, the previous replica may have the only copy of an entry, even if one read
-//! from its disk failed.
+//! Starting a replacement deletes the data of the previous replica on this node. So the replacement starts
+//! only after the group has added it as a member: then a majority has all entries without the previous
+//! replica. Before that, the previous replica may have the only copy of an entry, even if one read from its
+//! disk failed.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +23,7 @@ use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
 /// The initial state of a new replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StartAs {
+pub(crate) enum InitialState {
     /// The group's first checkpoint.
     Genesis,
     /// Empty, unless a split has left its first checkpoint.
@@ -32,7 +34,7 @@ pub(crate) enum StartAs {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LocalChanges {
     /// Each replaces an earlier replica of the group on this node, if there is one.
-    pub start: Vec<(GroupId, ReplicaId, StartAs)>,
+    pub start: Vec<(GroupId, ReplicaId, InitialState)>,
     /// Groups that no longer have a replica on this node.
     pub stop: Vec<GroupId>,
 }
@@ -74,7 +76,7 @@ pub(crate) fn local(
         let may_replace = |before: &ReplicaId| *before < replica && (taken_in || !known(group, *before));
         if running.get(&group).is_none_or(may_replace) {
             let genesis = catalogue.genesis_of(group, replica, node).is_some();
-            let start_as = if genesis { StartAs::Genesis } else { StartAs::Blank };
+            let start_as = if genesis { InitialState::Genesis } else { InitialState::Blank };
             changes.start.push((group, replica, start_as));
         }
     }

@@ -1,39 +1,47 @@
-//! The next changes of the catalogue's intent that the cluster needs, whatever its balance.
+//! When nodes join or leave, raft groups have too few replicas, too many, or replicas in the wrong zones.
+//! This module plans the changes that correct this, whatever the balance of the cluster is. It changes only
+//! the *intent*: the replicas that each group should have according to the catalogue (the cluster's
+//! replicated metadata). The leader of each group then changes the members.
 //!
-//! For each group, the first of these steps that is needed:
-//! 1. Add a replica of the meta group on every active node.
+//! For each group, the plan has the first of these steps that is needed:
+//! 1. Add a replica of the meta group (the raft group that replicates the catalogue) on every active node.
 //! 2. Add voters up to the [`target`](super::target::target()): promote a learner, or add a replica on the
-//!    node with the lowest share that has space.
+//!    least loaded node that has space.
 //! 3. Add learners up to the target.
 //! 4. Move a replica that was placed on a node and never became a voter before the node failed.
-//! 5. Remove replicas from draining nodes, once enough others are intended. The replica of the meta
-//!    group is removed last, because through it the node receives the intent for the others.
-//! 6. Remove a surplus voter: the one that moves, or that of the node with the most replicas. Do so once all other voters are
-//!    actual members. With zones it is removed at once, and the group swaps it for its successor.
-//! 7. If a zone has more than its share of the voters, add one in another zone. Step 6 follows.
+//! 5. Remove replicas from draining nodes (nodes that an operator is removing), once enough other replicas
+//!    are intended. The replica of the meta group is removed last, because through it the node receives the
+//!    intent for its other replicas.
+//! 6. Remove a surplus voter: the voter that moves, or the voter on the node with the most replicas. Do so
+//!    once all other voters are actual members. With zones the voter is removed at once, and the group swaps
+//!    it for its successor.
+//! 7. If a zone has more than its share of the voters, add a voter in another zone. Step 6 follows.
 //!
-//! **Zones come before the balance.** Steps 2 and 6 choose a node by its zone first. A move for the
-//! balance never takes a zone above its share. So each move reduces either the voters above the
-//! shares or the imbalance, and the moves end.
+//! **Zones come before the balance.** Steps 2 and 6 choose a node by its zone first. A move for the balance
+//! never takes a zone above its share. So each move reduces either the voters above the shares or the
+//! imbalance, and the moves end.
 //!
-//! If both 5 and 6 are due, as when three nodes become two, both commands are returned together.
-//! The group then makes one change and never has two voters, of which it would need both.
+//! If both 5 and 6 are due, as when three nodes become two, both commands are returned together. The group
+//! then makes one change and never has two voters, of which it would need both.
 //!
-//! If no group is changing, a cluster with more nodes than groups gets a new group, until there are
-//! as many groups of each kind as nodes. So each node can lead one. An empty draining node is removed.
+//! If no group is changing, a cluster with more nodes than groups gets a new group, until there are as many
+//! groups as nodes for each replication setting in use. So each node can lead a group. An empty draining node
+//! is removed.
 //!
-//! **A failed node is not replaced.** It may restart. An operator decides that it will not, by
-//! removing it or by starting it with an empty data directory. Moving all replicas off a node that
-//! only reboots would cost more than it saves. The operator can also set a time for that (`super::redundancy`).
+//! **A failed node is not replaced.** The node may restart. An operator decides that it will not return, by
+//! removing the node or by starting it with an empty data directory. Moving all replicas off a node that only
+//! reboots would cost more than it saves. The operator can also set a time after which the replicas of a
+//! failed node are rebuilt (`super::redundancy`).
 //!
-//! **Limited concurrency.** A settled group starts to change only while fewer than
-//! [`UNSETTLED_MAX`] groups are changing. A missing voter is always added at once.
+//! **Limited concurrency.** A group whose members match its intent starts to change only while fewer than
+//! [`UNSETTLED_MAX`] groups are changing. A missing voter is added regardless of this limit. But no step is
+//! planned for a group that is splitting, or that has never reported its members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::seeded;
 use tidelog_state::cluster::{
-    GROUPS_MAX, GroupPlacement, NodeState, Replica, Replication, UNBOUND, Want, ZoneLayout,
+    GROUPS_MAX, GroupPlacement, NodeState, Replica, Replication, UNBOUND, WantedRole, ZoneLayout,
 };
 use tidelog_state::command::{MetaCommand, items};
 use tidelog_state::machine::Catalogue;
@@ -112,7 +120,7 @@ pub(super) fn waits_for_node(catalogue: &Catalogue, group: GroupId, alive: &BTre
         placement.wanted().filter(|(id, one)| !reported.voters.contains(id) && alive.contains(&one.node));
     placement.replication != Replication::Auto
         && !placement.is_settled()
-        && placement.replicas.values().all(|one| one.want == Want::Voter)
+        && placement.replicas.values().all(|one| one.want == WantedRole::Voter)
         && !reported.voters.len().is_multiple_of(2)
         && coming.count() < 2
         && reported.voters.len() < target(group, placement.replication, &catalogue.zone_layout()).voters
@@ -122,7 +130,7 @@ pub(super) fn waits_for_node(catalogue: &Catalogue, group: GroupId, alive: &BTre
 fn moves_to_failed_node(placement: &GroupPlacement, alive: &BTreeSet<NodeId>) -> bool {
     let voters = voters_of(placement);
     let mut new =
-        placement.wanted().filter(|(_, one)| one.want == Want::Voter && !voters.contains(&one.node));
+        placement.wanted().filter(|(_, one)| one.want == WantedRole::Voter && !voters.contains(&one.node));
     new.any(|(_, one)| !alive.contains(&one.node))
 }
 
@@ -209,7 +217,7 @@ impl<'a> Planner<'a> {
 
         // Draining replicas stay while no other node can take them, as when all remaining nodes are
         // down.
-        let has_voters = self.staying(placement, Want::Voter).count() >= want.voters;
+        let has_voters = self.staying(placement, WantedRole::Voter).count() >= want.voters;
         let settled = is_settled(placement);
         if settled && self.unsettled >= UNSETTLED_MAX {
             return [None, None];
@@ -238,32 +246,32 @@ impl<'a> Planner<'a> {
         let mut active = self.load.keys().copied();
         let without = active.find(|node| placement.on(*node).is_none());
         let node = without.filter(|_| group == GroupId::META)?;
-        Some(MetaCommand::PlaceReplica { group, node, want: Want::Learner })
+        Some(MetaCommand::PlaceReplica { group, node, want: WantedRole::Learner })
     }
 
     /// Intended replicas of one kind on active nodes.
     fn staying<'p>(
         &self,
         placement: &'p GroupPlacement,
-        kind: Want,
+        kind: WantedRole,
     ) -> impl Iterator<Item = (ReplicaId, &'p Replica)> {
         placement.wanted().filter(move |(_, replica)| replica.want == kind && self.is_active(replica.node))
     }
 
     fn missing_voter(&self, group: GroupId, placement: &GroupPlacement, want: Target) -> Option<MetaCommand> {
-        if self.staying(placement, Want::Voter).count() >= want.voters {
+        if self.staying(placement, WantedRole::Voter).count() >= want.voters {
             return None;
         }
         // If a zone is down, a voter in a full zone is better than none. It moves later.
         let (node, _) = self.next_voter(group, placement, self.share(group, want))?;
-        Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
+        Some(MetaCommand::PlaceReplica { group, node, want: WantedRole::Voter })
     }
 
     /// The best node for another voter, and whether its zone has less than `share` voters.
     fn next_voter(&self, group: GroupId, placement: &GroupPlacement, share: usize) -> Option<(NodeId, bool)> {
         let voters = self.voter_nodes(placement);
         let fits = |node: NodeId| self.layout.in_zone_of(node, &voters) < share;
-        let learners = self.staying(placement, Want::Learner).map(|(_, replica)| replica.node);
+        let learners = self.staying(placement, WantedRole::Learner).map(|(_, replica)| replica.node);
         let candidates =
             learners.filter(|node| self.alive.contains(node)).chain(self.free_nodes(group, placement));
         let node = candidates
@@ -282,7 +290,7 @@ impl<'a> Planner<'a> {
         }
 
         let (node, fits) = self.next_voter(group, placement, share)?;
-        fits.then_some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
+        fits.then_some(MetaCommand::PlaceReplica { group, node, want: WantedRole::Voter })
     }
 
     /// The most voters that the group should have in one zone.
@@ -294,7 +302,7 @@ impl<'a> Planner<'a> {
     }
 
     fn voter_nodes(&self, placement: &GroupPlacement) -> Vec<NodeId> {
-        self.staying(placement, Want::Voter).map(|(_, replica)| replica.node).collect()
+        self.staying(placement, WantedRole::Voter).map(|(_, replica)| replica.node).collect()
     }
 
     fn missing_learner(
@@ -305,13 +313,13 @@ impl<'a> Planner<'a> {
     ) -> Option<MetaCommand> {
         let copies = |kind| self.staying(placement, kind).count();
         // If there is one voter too many, `surplus` makes it the missing learner.
-        let all = copies(Want::Voter).saturating_add(copies(Want::Learner));
+        let all = copies(WantedRole::Voter).saturating_add(copies(WantedRole::Learner));
         if group == GroupId::META || all >= want.voters.saturating_add(want.learners) {
             return None;
         }
 
         let node = self.free_node(group, placement)?;
-        Some(MetaCommand::PlaceReplica { group, node, want: Want::Learner })
+        Some(MetaCommand::PlaceReplica { group, node, want: WantedRole::Learner })
     }
 
     /// The best of the [free nodes](Self::free_nodes).
@@ -354,18 +362,19 @@ impl<'a> Planner<'a> {
             !counted && !self.alive.contains(&replica.node)
         };
         let (replica, known) = placement.wanted().find(stranded).filter(|_| group != GroupId::META)?;
-        let is_successor =
-            swaps_voters(want, &self.layout) || placement.replicas.values().any(|one| one.want == Want::Gone);
+        let is_successor = swaps_voters(want, &self.layout)
+            || placement.replicas.values().any(|one| one.want == WantedRole::Gone);
 
-        if known.want == Want::Voter && self.is_active(known.node) && is_successor {
+        if known.want == WantedRole::Voter && self.is_active(known.node) && is_successor {
             return self.instead_of_stranded(group, placement, want, known.node);
         }
         self.free_node(group, placement)?;
         Some(MetaCommand::RetireReplica { group, replica })
     }
 
-    /// Adds a voter for the one that is `stranded`, which then is the surplus. The voter that it was to replace may
-    /// still vote. It must not leave without a successor, nor for one in a full zone.
+    /// Adds a voter in place of the intended voter on the failed node `stranded`, which then becomes the
+    /// surplus voter. The old voter that the stranded voter was to replace may still vote. That old voter
+    /// must not leave without a successor, nor for a successor in a full zone.
     fn instead_of_stranded(
         &self,
         group: GroupId,
@@ -383,7 +392,7 @@ impl<'a> Planner<'a> {
         let fits = |node: &NodeId| self.layout.in_zone_of(*node, &others) < share;
         let voters = &placement.reported.as_ref()?.voters;
         let still_votes = placement.replicas.iter().any(|(id, replica)| {
-            replica.want == Want::Gone
+            replica.want == WantedRole::Gone
                 && voters.contains(id)
                 // The voters of a zone that is down stay.
                 && (self.alive.contains(&replica.node) || self.is_active(replica.node))
@@ -392,7 +401,7 @@ impl<'a> Planner<'a> {
 
         let able = self.free_nodes(group, placement).filter(|node| fits(node) || !still_votes);
         let node = able.min_by_key(|node| (!fits(node), self.rank(group, *node)))?;
-        Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
+        Some(MetaCommand::PlaceReplica { group, node, want: WantedRole::Voter })
     }
 
     /// Removes a replica from a draining node. The caller has checked that enough others are
@@ -413,8 +422,8 @@ impl<'a> Planner<'a> {
 
     fn surplus(&self, group: GroupId, placement: &GroupPlacement, want: Target) -> Option<MetaCommand> {
         let reported = placement.reported.as_ref()?;
-        let voters: Vec<(ReplicaId, &Replica)> = self.staying(placement, Want::Voter).collect();
-        let learners = self.staying(placement, Want::Learner).count();
+        let voters: Vec<(ReplicaId, &Replica)> = self.staying(placement, WantedRole::Voter).collect();
+        let learners = self.staying(placement, WantedRole::Learner).count();
         let moving = self.catalogue.moving_replica(group);
         let most = |(id, replica): &(ReplicaId, &Replica)| {
             (!self.alive.contains(&replica.node), Some(*id) == moving, self.weight(replica.node))
@@ -435,13 +444,13 @@ impl<'a> Planner<'a> {
             }
 
             return Some(if learners < want.learners {
-                MetaCommand::PlaceReplica { group, node: replica.node, want: Want::Learner }
+                MetaCommand::PlaceReplica { group, node: replica.node, want: WantedRole::Learner }
             } else {
                 MetaCommand::RetireReplica { group, replica: *id }
             });
         }
 
-        let surplus = self.staying(placement, Want::Learner).max_by_key(most)?;
+        let surplus = self.staying(placement, WantedRole::Learner).max_by_key(most)?;
         (group != GroupId::META && learners > want.learners && voters.len() >= want.voters)
             .then_some(MetaCommand::RetireReplica { group, replica: surplus.0 })
     }

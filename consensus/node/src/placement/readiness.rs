@@ -1,22 +1,24 @@
-//! Readiness: whether a node's replicas are up to date, so that another node may be stopped.
+//! Readiness: in a rolling restart, the next node may stop only after the replicas of this node have caught
+//! up. Otherwise a raft group could lose its majority.
 //!
-//! A node is **ready** once each of its intended replicas is the voter or learner that it should
-//! be, and has all entries up to the commit index that the group's leader reports. Only the leader
-//! knows that index. A replica that was down knows neither the newer commits nor whether it was
-//! replaced.
+//! A node is **ready** once each replica that the catalogue (the cluster's replicated metadata) assigns to it
+//! is the voter or learner that it should be, and has all entries up to the commit index that the group's
+//! leader reports. Only the leader knows that index. A replica that was down knows neither the newer commits
+//! nor whether it was replaced.
 //!
 //! 1. Each node asks the leaders of its groups for [`reports`], with one request per other node.
 //! 2. [`replicas_ready`] compares the reports with the catalogue and with the node's own replicas.
 //!
-//! A replica that is only added by a rebalance, or for a new group, is ignored: its group has
-//! enough replicas without it. There is one exception. If the only voter of a group moves to another
-//! node, the group needs both for a moment. If one of their disks were lost then, the group would
-//! never have a leader again. So the new voter is not ready until the move is complete.
+//! A replica that is only added by a rebalance, or for a new group, is ignored: its group has enough replicas
+//! without it. There is one exception. If the only voter of a group moves to another node, the group needs
+//! both the old and the new voter for a moment. If one of their disks were lost then, the group would never
+//! have a leader again. So the new voter is not ready until the move is complete.
 //!
-//! With zones, the old voter is marked as leaving when its move begins. It counts until its successor votes.
+//! In a cluster with zones, the old voter is marked as leaving as soon as its move begins. Its node must
+//! still have that voter ready until the successor votes.
 //!
-//! The new replicas of a channel that gets more of them are ignored too, until they vote. The group is
-//! as safe as before, and all nodes may get such a replica at once.
+//! The new replicas of a channel that gets more replicas are ignored too, until they vote. The group is as
+//! safe as before, and all nodes may get such a replica at once.
 //!
 //! Not here: sending the requests, and when (`crate::runtime`).
 
@@ -26,7 +28,7 @@ use std::collections::BTreeMap;
 use tidelog_consensus::core::{GroupStatus, PeerStatus};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::seeded;
-use tidelog_state::cluster::{GroupPlacement, NodeState, Replica, Replication, Want};
+use tidelog_state::cluster::{GroupPlacement, NodeState, Replica, Replication, WantedRole};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
@@ -103,12 +105,12 @@ pub struct ReplicaReadiness {
     /// The leader's commit index, if the leader answered.
     pub committed: Option<RaftIndex>,
     /// The reason why it is not ready; `None` if it is.
-    pub missing: Option<Missing>,
+    pub missing: Option<UnreadyReason>,
 }
 
 /// The reason why a replica is not ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Missing {
+pub enum UnreadyReason {
     /// It has not started on this node.
     NotStarted,
     /// It has halted; its status has the reason.
@@ -148,15 +150,20 @@ pub(crate) fn replicas_ready<S: Borrow<GroupStatus>>(
         let Some(replica) = wanted.or(swapped.map(|(id, _)| id)) else { continue };
         let status = running.get(&group).copied().filter(|status| status.replica == replica);
         let report = reports.get(&(group, replica)).copied();
-        let voter = placement.replicas.get(&replica).is_some_and(|known| known.want != Want::Learner);
+        let voter = placement.replicas.get(&replica).is_some_and(|known| known.want != WantedRole::Learner);
         let held = status.map_or(RaftIndex::ZERO, |status| status.applied.min(status.durable.index));
+        let reason = missing(status, report, voter, held);
+        debug_assert!(
+            reason.is_some() || report.is_some_and(|report| held >= report.committed),
+            "a ready replica has all entries that its leader reports as committed"
+        );
 
         found.push(ReplicaReadiness {
             group,
             replica,
             held,
             committed: report.map(|report| report.committed),
-            missing: missing(status, report, voter, held),
+            missing: reason,
         });
     }
     found
@@ -167,23 +174,23 @@ fn missing(
     report: Option<&LeaderReport>,
     should_vote: bool,
     held: RaftIndex,
-) -> Option<Missing> {
-    let Some(status) = status else { return Some(Missing::NotStarted) };
+) -> Option<UnreadyReason> {
+    let Some(status) = status else { return Some(UnreadyReason::NotStarted) };
     if status.halted.is_some() {
-        return Some(Missing::Halted);
+        return Some(UnreadyReason::Halted);
     }
     if seeded!(ReadyWithoutData) {
-        return status.leader.is_none().then_some(Missing::NoLeader);
+        return status.leader.is_none().then_some(UnreadyReason::NoLeader);
     }
 
     match report {
         // A blank replica is not a member yet and knows no leader.
-        None if status.members.is_empty() && should_vote => Some(Missing::NotVoter),
-        None => Some(Missing::NoLeader),
-        Some(report) if should_vote && !report.voter => Some(Missing::NotVoter),
-        Some(report) if !should_vote && report.voter => Some(Missing::NotLearner),
-        Some(report) if !report.settled => Some(Missing::MembersChange),
-        Some(report) => (held < report.committed).then_some(Missing::Behind),
+        None if status.members.is_empty() && should_vote => Some(UnreadyReason::NotVoter),
+        None => Some(UnreadyReason::NoLeader),
+        Some(report) if should_vote && !report.voter => Some(UnreadyReason::NotVoter),
+        Some(report) if !should_vote && report.voter => Some(UnreadyReason::NotLearner),
+        Some(report) if !report.settled => Some(UnreadyReason::MembersChange),
+        Some(report) => (held < report.committed).then_some(UnreadyReason::Behind),
     }
 }
 
@@ -195,11 +202,11 @@ fn swapped_voters<'a>(
 ) -> impl Iterator<Item = (ReplicaId, &'a Replica)> {
     let votes = |id: &ReplicaId| placement.reported.as_ref().is_some_and(|known| known.voters.contains(id));
     placement.replicas.iter().map(|(id, one)| (*id, one)).filter(move |(id, one)| {
-        one.want == Want::Gone
+        one.want == WantedRole::Gone
             && votes(id)
             && !catalogue.is_lost(group, *id)
             && catalogue.node_state(one.node) == Some(NodeState::Active)
-            && placement.wanted().any(|(id, other)| other.want == Want::Voter && !votes(&id))
+            && placement.wanted().any(|(id, other)| other.want == WantedRole::Voter && !votes(&id))
     })
 }
 
@@ -217,10 +224,10 @@ fn is_needed(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement, 
     };
 
     let Some(own) = placement.replicas.get(&replica) else { return false };
-    let is_there = |id: &ReplicaId, want: Want| match want {
-        Want::Voter => reported.voters.contains(id),
-        Want::Learner => reported.learners.contains(id),
-        Want::Gone => false,
+    let is_there = |id: &ReplicaId, want: WantedRole| match want {
+        WantedRole::Voter => reported.voters.contains(id),
+        WantedRole::Learner => reported.learners.contains(id),
+        WantedRole::Gone => false,
     };
     if is_there(&replica, own.want) {
         return true;
@@ -228,17 +235,17 @@ fn is_needed(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement, 
 
     let others = placement.wanted().filter(|(id, other)| *id != replica && is_there(id, other.want));
     let (voters, all) = others.fold((0_usize, 0_usize), |(voters, all), (_, other)| {
-        (voters.saturating_add(usize::from(other.want == Want::Voter)), all.saturating_add(1))
+        (voters.saturating_add(usize::from(other.want == WantedRole::Voter)), all.saturating_add(1))
     });
     let voters = voters.saturating_add(swapped_voters(catalogue, group, placement).count());
     let target = target(group, placement.replication, &catalogue.zone_layout());
 
     match own.want {
-        Want::Voter => {
+        WantedRole::Voter => {
             target.voters == 1 || (voters < target.voters && !only_grows(catalogue, group, placement))
         }
-        Want::Learner => all < target.replicas(),
-        Want::Gone => false,
+        WantedRole::Learner => all < target.replicas(),
+        WantedRole::Gone => false,
     }
 }
 
@@ -253,5 +260,5 @@ fn only_grows(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement)
         && placement.replication != Replication::Auto
         && !reported.voters.len().is_multiple_of(2)
         && reported.voters.iter().all(is_intact)
-        && placement.replicas.values().all(|replica| replica.want != Want::Gone)
+        && placement.replicas.values().all(|replica| replica.want != WantedRole::Gone)
 }

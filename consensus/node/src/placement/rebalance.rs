@@ -1,11 +1,15 @@
-//! Dry run of the placement. It applies the plans to a copy of the catalogue, and assumes that every group carries out its
-//! intent at once. The actual moves may differ a little, because groups finish in another order and loads change.
+//! An operator wants to see which moves are coming, and how many bytes they copy. This dry run of the
+//! placement lists them.
+//!
+//! The dry run applies the plans to a copy of the catalogue (the cluster's replicated metadata), and assumes
+//! that every raft group gets the planned members at once. The actual moves may differ a little, because
+//! groups finish in another order and loads change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use tidelog_engine::replica::EntryId;
-use tidelog_state::cluster::{GroupPlacement, Want};
+use tidelog_state::cluster::{GroupPlacement, WantedRole};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::splits::Split;
@@ -64,7 +68,7 @@ impl fmt::Display for Move {
         let group = if self.group == GroupId::META {
             "the meta group".to_owned()
         } else {
-            format!("group {}", self.group)
+            format!("raft group {}", self.group)
         };
         match &self.kind {
             MoveKind::Copy { to, from: None } => write!(out, "{group}: add a replica on node {to}"),
@@ -74,7 +78,9 @@ impl fmt::Display for Move {
             MoveKind::Promote { node } => write!(out, "{group}: promote the learner on node {node} to voter"),
             MoveKind::Demote { node } => write!(out, "{group}: demote the voter on node {node} to learner"),
             MoveKind::Remove { node } => write!(out, "{group}: remove the replica on node {node}"),
-            MoveKind::Split { logs } => write!(out, "{group}: give {logs} of its partitions to a new group"),
+            MoveKind::Split { logs } => {
+                write!(out, "{group}: give {logs} of its partitions to a new raft group")
+            }
             MoveKind::Create { nodes } => {
                 let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
                 write!(out, "{group}: create it for new channels, on nodes {}", nodes.join(", "))
@@ -174,8 +180,10 @@ impl DryRun {
         }
 
         let moving = catalogue.moving_replica(group);
-        let leaving =
-            placement.replicas.iter().filter(|(id, one)| one.want == Want::Gone || Some(**id) == moving);
+        let leaving = placement
+            .replicas
+            .iter()
+            .filter(|(id, one)| one.want == WantedRole::Gone || Some(**id) == moving);
         let mut leaving = leaving.map(|(_, replica)| replica.node);
         let stays = |node: NodeId| {
             alive.contains(&node) && catalogue.member(node).is_some_and(|known| known.takes_part())
@@ -184,10 +192,10 @@ impl DryRun {
         for (id, replica) in placement.wanted() {
             let node = replica.node;
             let votes = reported.voters.contains(&id);
-            if !reported.names(id) || replica.want == Want::Voter && !votes {
+            if !reported.names(id) || replica.want == WantedRole::Voter && !votes {
                 let from = leaving.next().filter(|from| *from != node);
                 kinds.push((MoveKind::Copy { to: node, from }, from.is_some_and(stays)));
-            } else if replica.want == Want::Learner && votes {
+            } else if replica.want == WantedRole::Learner && votes {
                 kinds.push((MoveKind::Demote { node }, false));
             }
         }
@@ -207,7 +215,7 @@ pub(super) fn carry_out(catalogue: &mut Catalogue, made: GroupId) -> bool {
         let plan = catalogue.planned_split(group)?.clone();
         let voters = placement
             .wanted()
-            .filter(|(_, one)| one.want == Want::Voter)
+            .filter(|(_, one)| one.want == WantedRole::Voter)
             .map(|(id, one)| (id, one.node))
             .collect();
         Some(MetaCommand::ReportSplit { group, split: Split { plan, entry: EntryId::default(), voters } })
@@ -222,12 +230,12 @@ pub(super) fn carry_out(catalogue: &mut Catalogue, made: GroupId) -> bool {
     let members = |(group, placement): (GroupId, &GroupPlacement)| {
         let reported = placement.reported.as_ref().map(|reported| reported.index);
         let reported = reported.or_else(|| (group >= made).then_some(RaftIndex::ZERO))?;
-        let of_kind = |kind: Want| -> Vec<ReplicaId> {
+        let of_kind = |kind: WantedRole| -> Vec<ReplicaId> {
             placement.wanted().filter(|(_, replica)| replica.want == kind).map(|(id, _)| id).collect()
         };
         let index = RaftIndex(reported.get().saturating_add(1));
-        let voters = of_kind(Want::Voter);
-        let learners = of_kind(Want::Learner);
+        let voters = of_kind(WantedRole::Voter);
+        let learners = of_kind(WantedRole::Learner);
         Some(MetaCommand::ReportMembers { group, index, voters, outgoing: Vec::new(), learners })
     };
 
@@ -247,8 +255,8 @@ fn describe(catalogue: &Catalogue, command: &MetaCommand) -> Option<(GroupId, Mo
     Some(match *command {
         MetaCommand::PlaceReplica { group, node, want } => match (catalogue.group(group)?.on(node), want) {
             (None, _) => (group, MoveKind::Copy { to: node, from: None }),
-            (Some(_), Want::Voter) => (group, MoveKind::Promote { node }),
-            (Some(_), Want::Learner | Want::Gone) => (group, MoveKind::Demote { node }),
+            (Some(_), WantedRole::Voter) => (group, MoveKind::Promote { node }),
+            (Some(_), WantedRole::Learner | WantedRole::Gone) => (group, MoveKind::Demote { node }),
         },
         MetaCommand::MoveReplica { group, replica, to } => {
             (group, MoveKind::Copy { to, from: node_of(group, replica) })

@@ -1,13 +1,18 @@
-//! Changes of the redundancy that need the reports of the nodes. They continue while the balancing is paused.
+//! A raft group needs other replicas if a node stays dead, or if its channels get another number of replicas.
+//! This module plans these changes, which need the load reports of the nodes. They continue while the
+//! balancing is paused.
 //!
-//! 1. **Rebuild.** A voter of a dead node moves to another node, if its group has a majority and the zones allow it. The old
+//! 1. **Rebuild.** A voter of a dead node moves to another node, if its group has a majority and the zones
+//!    allow it. A node counts as dead once it has been down for the time that the operator has set. The old
 //!    voter stays a member until the new one votes.
-//! 2. **Another number of replicas.** A group that stores nothing else gets the number of its channels. From any other group, the
-//!    logs are split off first. A split never lowers the number, because only the later step can choose intact copies.
+//! 2. **Another number of replicas.** If a group stores only channels that want the new number, the group
+//!    gets that number. From any other group, the logs of these channels are first split off into a new
+//!    group. A split never lowers the number of replicas. That is a separate, later step, which can choose
+//!    intact copies to keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_state::cluster::{Replication, Want};
+use tidelog_state::cluster::{Replication, WantedRole};
 use tidelog_state::command::{LOGS_PER_ENTRY_MAX, MetaCommand, items};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
@@ -95,8 +100,11 @@ impl Round<'_> {
             .catalogue
             .group(group)
             .filter(|meta| meta.is_settled() && !meta.voters().is_multiple_of(2))?;
-        let voters: Vec<NodeId> =
-            placement.wanted().filter(|(_, one)| one.want == Want::Voter).map(|(_, one)| one.node).collect();
+        let voters: Vec<NodeId> = placement
+            .wanted()
+            .filter(|(_, one)| one.want == WantedRole::Voter)
+            .map(|(_, one)| one.node)
+            .collect();
         let mut dead = voters.iter().filter(|node| self.loads.dead.contains(node));
         let node = dead.find_map(|from| {
             self.nodes
@@ -104,7 +112,7 @@ impl Round<'_> {
                 .copied()
                 .find(|to| !voters.contains(to) && self.keeps_zones(&voters, *from, *to))
         })?;
-        Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
+        Some(MetaCommand::PlaceReplica { group, node, want: WantedRole::Voter })
     }
 
     /// Fewer replicas wait until enough intact voters can stay, in the zones that they need. A group with an unfinished change

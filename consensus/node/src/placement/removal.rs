@@ -1,10 +1,14 @@
-//! Checks whether a node can be removed or drained, or a channel can get more replicas, before anything changes.
+//! A change for which the cluster has too few nodes or zones could never finish, or would put records at
+//! risk. So these checks run before anything changes.
+//!
+//! They say whether a node can be removed or drained (kept free of leaders), and whether a channel can get
+//! more replicas.
 
 use std::collections::BTreeSet;
 
 use tidelog_engine::seeded;
 use tidelog_state::channels::Channel;
-use tidelog_state::cluster::{GroupPlacement, NodeState, Want};
+use tidelog_state::cluster::{GroupPlacement, NodeState, WantedRole};
 use tidelog_state::command::items;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::codes::Coded;
@@ -32,25 +36,25 @@ pub enum RemovalRefusal {
     TooFewNodes { channel: String, copies: u32, nodes: usize },
     /// The members of a group cannot change, because a majority of its voters is unreachable.
     #[error(
-        "group {group}: {alive} of its {voters} voters are reachable, fewer than a majority: start their nodes first, or \
+        "raft group {group}: {alive} of its {voters} voters are reachable, fewer than a majority: start their nodes first, or \
          replace a node whose disk is lost"
     )]
     NoQuorum { group: GroupId, alive: usize, voters: usize },
     /// Too few reachable nodes would remain for the voters of a group.
     #[error(
-        "group {group} needs {voters} voters without node {node}, but only {alive} remaining nodes are reachable: start \
+        "raft group {group} needs {voters} voters without node {node}, but only {alive} remaining nodes are reachable: start \
          nodes or add one first"
     )]
     WouldLoseQuorum { group: GroupId, node: NodeId, voters: usize, alive: usize },
     /// The remaining nodes are in too few zones.
     #[error(
-        "E1291 group {group} can now survive the loss of any zone, but not without node {node}: first add a node in \
+        "E1291 raft group {group} can now survive the loss of any zone, but not without node {node}: first add a node in \
          its zone or in a new one, or accept that with `tidelog cluster remove-node {node} --force`"
     )]
     WouldNeedZone { group: GroupId, node: NodeId },
     /// The node has failed while it took over from another one, and no third one can.
     #[error(
-        "group {group} was moving to node {node}, and no other node can take its place: start that node, or add one first"
+        "raft group {group} was moving to node {node}, and no other node can take its place: start that node, or add one first"
     )]
     NoSuccessor { group: GroupId, node: NodeId },
     /// No other node could take the leaders.
@@ -174,7 +178,7 @@ pub fn refuse_removal(
 
         let is_leaving = |other: NodeId| {
             placement.on(other).is_none()
-                && placement.replicas.values().any(|one| one.node == other && one.want == Want::Gone)
+                && placement.replicas.values().any(|one| one.node == other && one.want == WantedRole::Gone)
         };
         if !alive.contains(&node) && left.iter().filter(|other| !is_leaving(**other)).count() < voters {
             return Some(RemovalRefusal::NoSuccessor { group, node });

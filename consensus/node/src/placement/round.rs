@@ -1,4 +1,6 @@
-//! One round of planning with loads: which groups may change, how many at once, and the commands so far.
+//! Too many moves at once would overload the cluster. This module has the state of one round in which the
+//! leader of the meta group (the raft group that replicates the cluster's metadata) plans moves from the
+//! measured loads: which raft groups may change, how many at once, and the commands so far.
 //!
 //! Not here: the reasons for a change (`super::balance`, `super::redundancy`).
 
@@ -60,7 +62,8 @@ impl<'a> Round<'a> {
         self.nodes.contains(&node) && !self.loads.damaged.contains(&(group, node))
     }
 
-    /// The same for all its replicas. Otherwise a move might give up the only intact copy of a record.
+    /// Whether all replicas of `group` run, and have no known damage. Without that check, a move might give
+    /// up the only intact copy of a record.
     pub(super) fn is_intact(&self, group: GroupId) -> bool {
         self.shares
             .groups

@@ -1,8 +1,10 @@
-//! How far each node is from its fair share, if all intended moves are done.
+//! The planner needs one number that says whether a move improves the balance. This module computes how far
+//! each node is from its fair share, once all intended moves are done.
 //!
-//! A group has a [`Weight`]: one number for each [`Measure`] that matters now. One [`Tally`] sums the weights that each node leads,
-//! and another one those that it stores. The **cost** of a tally is the sum of the squared distances from the fair shares. A
-//! distance beyond the tolerance counts much more, most of all one of rates or bytes.
+//! A raft group has a [`Weight`]: one number for each [`Measure`] that matters now, such as its append rate,
+//! its partitions or its bytes. One [`Tally`] sums the weights that each node leads, and a second tally sums
+//! the weights that each node stores. The **cost** of a tally is the sum of the squared distances from the
+//! fair shares. A distance beyond the tolerance counts much more, most of all for rates and bytes.
 //!
 //! Not here: the steps that lower the cost (`super::balance`).
 

@@ -1,26 +1,28 @@
-//! The next change of a group's members, towards the catalogue's intent, one step at a time.
+//! A raft group must keep its majority while its members change. This module returns the next safe change of
+//! the members towards the members that the catalogue (the cluster's replicated metadata) intends, one step
+//! at a time.
 //!
-//! The group's leader calls this, because it knows the actual members. The first step that applies
-//! is taken:
+//! Voters change by joint consensus: see section 6 of the Raft paper, <https://raft.github.io/raft.pdf>.
+//!
+//! The group's leader calls this, because it knows the actual members. The first step that applies is taken:
 //! 1. Leave a joint configuration.
-//! 2. Report the members, if the catalogue does not know them. This waits until a majority of the
-//!    voters has persisted them: a removed replica may stop after the report, and a voter that does
+//! 2. Report the members, if the catalogue does not know them. This waits until a majority of the voters has
+//!    persisted the members. The reason: a removed replica may stop after the report, and a voter that does
 //!    not know of the removal might still need its vote to become leader.
 //! 3. Remove learners that are to leave. Add new replicas as learners.
-//! 4. Promote learners that have caught up, and remove or demote voters in the same change. So a
-//!    voter never leaves before its replacement votes. A change that would make the number of
-//!    voters even is postponed, unless that number is the intended one: an even number needs one
-//!    more vote for a majority and tolerates no more failures. It is not the intended one while the
-//!    catalogue still has to choose voters.
-//! 5. If the leader itself is to leave or become a learner, it transfers the leadership first. If
-//!    no other voter can take it, a learner is promoted first.
+//! 4. Promote learners that have caught up, and remove or demote voters in the same change. So a voter never
+//!    leaves before its replacement votes. A change that would make the number of voters even is postponed,
+//!    unless that number is intended. An even number needs one more vote for a majority and tolerates no more
+//!    failures. A number does not count as intended while the catalogue still has to choose voters.
+//! 5. If the leader itself is to leave or become a learner, it transfers the leadership first. If no other
+//!    voter can take the leadership, a learner is promoted first.
 //!
 //! A change is made only if the leader can reach a majority of the new voters.
 
 use std::collections::BTreeSet;
 
 use tidelog_consensus::core::{GroupStatus, MemberChange, Role};
-use tidelog_state::cluster::{GroupPlacement, NodeState, Replication, UNBOUND, Want};
+use tidelog_state::cluster::{GroupPlacement, NodeState, Replication, UNBOUND, WantedRole};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
@@ -43,7 +45,8 @@ pub enum Step {
     Settled,
 }
 
-/// The next step for the group with this status. A node gets no leadership if it `hands_back` what it gets.
+/// The next step for the group with this status. `hands_back` says whether a node would give a leadership
+/// away again. Such a node gets none.
 #[must_use]
 pub fn next_step(catalogue: &Catalogue, status: &GroupStatus, hands_back: impl Fn(NodeId) -> bool) -> Step {
     let group = status.group;
@@ -77,14 +80,15 @@ impl<'a> View<'a> {
     fn new(catalogue: &'a Catalogue, placement: &'a GroupPlacement, status: &'a GroupStatus) -> Self {
         // The catalogue here may be too old to know this replica. Then the replica stays.
         let gone = |replica: &ReplicaId| match placement.replicas.get(replica) {
-            Some(known) => known.want == Want::Gone,
+            Some(known) => known.want == WantedRole::Gone,
             None => catalogue.was_replica_minted(*replica),
         };
         let gone = status.members.all().filter(gone).collect();
         let layout = catalogue.zone_layout();
         let target = target(status.group, placement.replication, &layout);
         let is_active = |node| catalogue.node_state(node) == Some(NodeState::Active);
-        let staying = placement.wanted().filter(|(_, one)| one.want == Want::Voter && is_active(one.node));
+        let staying =
+            placement.wanted().filter(|(_, one)| one.want == WantedRole::Voter && is_active(one.node));
         let shrinks = swaps_voters(target, &layout) && staying.count() > target.voters;
 
         Self {
@@ -114,7 +118,7 @@ impl<'a> View<'a> {
             .placement
             .replicas
             .iter()
-            .any(|(id, replica)| replica.want == Want::Gone && !members.contains(*id));
+            .any(|(id, replica)| replica.want == WantedRole::Gone && !members.contains(*id));
         let index = self.status.applied;
         (!known || pending || is_awaited).then_some(MetaCommand::ReportMembers {
             group,
@@ -125,7 +129,7 @@ impl<'a> View<'a> {
         })
     }
 
-    fn wants(&self, replica: ReplicaId, kind: Want) -> bool {
+    fn wants(&self, replica: ReplicaId, kind: WantedRole) -> bool {
         self.placement.replicas.get(&replica).is_some_and(|known| known.want == kind)
     }
 
@@ -144,9 +148,9 @@ impl<'a> View<'a> {
     fn voters(&self, hands_back: impl Fn(NodeId) -> bool) -> Option<Step> {
         let members = &self.status.members;
         let promised: Vec<ReplicaId> =
-            members.learners.iter().copied().filter(|id| self.wants(*id, Want::Voter)).collect();
+            members.learners.iter().copied().filter(|id| self.wants(*id, WantedRole::Voter)).collect();
         let demote: Vec<ReplicaId> =
-            members.voters.iter().copied().filter(|id| self.wants(*id, Want::Learner)).collect();
+            members.voters.iter().copied().filter(|id| self.wants(*id, WantedRole::Learner)).collect();
         let remove: Vec<ReplicaId> =
             members.voters.iter().copied().filter(|id| self.gone.contains(id)).collect();
         if promised.is_empty() && demote.is_empty() && remove.is_empty() {
@@ -206,7 +210,7 @@ impl<'a> View<'a> {
             .members
             .voters
             .iter()
-            .filter(|id| **id != self.status.replica && self.wants(**id, Want::Voter));
+            .filter(|id| **id != self.status.replica && self.wants(**id, WantedRole::Voter));
         self.placement.replication != Replication::Auto
             && change.remove.len() > change.promote.len() + 1
             && complete > 0
@@ -230,7 +234,7 @@ impl<'a> View<'a> {
     /// Another voter that stays and could lead at once.
     fn successor(&self, hands_back: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let voters = self.status.members.voters.iter().copied();
-        let staying = voters.filter(|id| *id != self.status.replica && self.wants(*id, Want::Voter));
+        let staying = voters.filter(|id| *id != self.status.replica && self.wants(*id, WantedRole::Voter));
         let ready = staying.filter(|id| self.is_ready(*id));
         ready.filter_map(|id| self.status.members.node_of(id)).find(|node| !hands_back(*node))
     }

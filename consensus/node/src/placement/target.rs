@@ -1,10 +1,11 @@
-//! The intended number of replicas of a group, depending on the size of the cluster.
+//! How many voters and learners a raft group should have. That depends on the size of the cluster.
 //!
-//! The number of voters is always odd. Two voters are worse than one, because the group needs both.
-//! So in a cluster of two nodes, one node has the voter and the other one a learner.
+//! The number of voters is always odd. Two voters are worse than one, because the group needs both. So in a
+//! cluster of two nodes, one node has the voter and the other node has a learner.
 //!
-//! The meta group has three voters instead of five if only then it survives the loss of a zone. An example is
-//! a cluster with three nodes in one zone, and one node in each of two others.
+//! The meta group (the raft group that replicates the cluster's metadata) has three voters instead of five if
+//! it survives the loss of a zone with three, but not with five. An example is a cluster with three nodes in
+//! one zone, and one node in each of two others.
 
 use tidelog_state::channels::AUTO_COPIES;
 use tidelog_state::cluster::{Replication, ZoneLayout, odd};

@@ -436,7 +436,7 @@ fn a_node_runs_the_replicas_of_its_data_directory() {
     let incarnation = model.catalogue.member(NodeId(1)).unwrap().incarnation;
     let all = local(&model.catalogue, NodeId(1), incarnation, &[].into());
     assert_eq!(all.start.len(), 4);
-    assert!(all.start.iter().all(|(_, _, start_as)| *start_as == StartAs::Genesis));
+    assert!(all.start.iter().all(|(_, _, start_as)| *start_as == InitialState::Genesis));
 
     let running: std::collections::BTreeMap<_, _> =
         all.start.iter().map(|(group, replica, _)| (*group, *replica)).collect();
@@ -451,7 +451,7 @@ fn a_node_runs_the_replicas_of_its_data_directory() {
     let incarnation = model.catalogue.member(NodeId(1)).unwrap().incarnation;
     let successors = local(&model.catalogue, NodeId(1), incarnation, &[].into());
     assert_eq!(successors.start.len(), 4);
-    assert!(successors.start.iter().all(|(_, _, start_as)| *start_as == StartAs::Blank));
+    assert!(successors.start.iter().all(|(_, _, start_as)| *start_as == InitialState::Blank));
     assert!(successors.stop.is_empty());
 
     // Once the catalogue has dropped the old replicas, every node that still runs one stops it.
@@ -483,7 +483,7 @@ fn a_replacement_starts_only_once_its_group_has_added_it() {
     };
     assert_eq!(starts(&model), []);
     model.settle();
-    assert_eq!(starts(&model), [(group, successor, StartAs::Blank)]);
+    assert_eq!(starts(&model), [(group, successor, InitialState::Blank)]);
 }
 
 #[test]

@@ -1,8 +1,9 @@
-//! Moves the vote of a group's only voter to another node, before the disk of its node is replaced.
+//! If a raft group has only one voter, the loss of that voter's disk stops the group. So before the disk of a
+//! node is replaced, these commands move the vote to a learner on another node.
 
 use std::collections::BTreeSet;
 
-use tidelog_state::cluster::Want;
+use tidelog_state::cluster::WantedRole;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::NodeId;
@@ -15,10 +16,10 @@ pub fn move_votes(catalogue: &Catalogue, node: NodeId, alive: &BTreeSet<NodeId>)
     let moved = catalogue.groups().filter_map(|(group, placement)| {
         let (own, _) = placement.on(node)?;
         let learner = |other: &NodeId| *other != node && alive.contains(other);
-        let mut learners = placement.wanted().filter(|(_, replica)| replica.want == Want::Learner);
+        let mut learners = placement.wanted().filter(|(_, replica)| replica.want == WantedRole::Learner);
         let (_, to) = learners.find(|(_, replica)| learner(&replica.node))?;
         let place = |node, want| MetaCommand::PlaceReplica { group, node, want };
-        let moves = [place(to.node, Want::Voter), place(node, Want::Learner)];
+        let moves = [place(to.node, WantedRole::Voter), place(node, WantedRole::Learner)];
         placement.is_last_voter(own).then_some(moves)
     });
     moved.collect()

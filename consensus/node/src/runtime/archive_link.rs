@@ -1,13 +1,16 @@
-//! Connects the handle of a node with the tasks that work on its archive.
+//! Clients reach a node through its handle, but maintenance tasks do the work on the archive. This module has
+//! the state that both sides share: requests for backups, their leases, and the health of the archive. A
+//! *lease* delays the removal of records that a running backup still needs.
 //!
 //! Not here: these tasks (`crate::maintenance`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_archive::{Archive, ArchiveReader, BackupName};
 use tidelog_engine::replica::{Checkpoint, EntryId};
 use tidelog_messages::protocol::{BackupProgress, BackupStep, Drill, HOLD_MAX, MissedBackup};
@@ -17,13 +20,13 @@ use tidelog_wire::keys::WrappedKey;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::ArchiveConfig;
-use crate::mutex::locked;
 
 /// Requests for backups that wait for their task. Further callers wait.
 const REQUESTS_MAX: usize = 64;
 /// The least time that a segment may take from its end into the archive.
 const UPLOAD_TIME: Duration = Duration::from_secs(120);
-/// Copies of one group's state that wait for their backups, and for how long. A backup needs two, or makes a new barrier.
+/// Copies of one group's state that wait for their backups, and for how long. A backup whose copy is gone
+/// must begin again.
 const NOTED_MAX: usize = 8;
 const NOTED_KEPT: Duration = Duration::from_secs(3600);
 
@@ -51,7 +54,8 @@ pub(crate) struct ArchiveInUse {
     pub(super) revision: u64,
 }
 
-/// The handle's end. Another configuration gets a new link and new tasks, so nothing is believed about another store.
+/// The state that the handle shares with the tasks of one archive. Another configuration gets a new link and new
+/// tasks, so no knowledge about the old store is applied to the new store.
 #[derive(Debug)]
 pub(crate) struct ArchiveLink {
     pub(crate) config: ArchiveConfig,
@@ -64,7 +68,7 @@ pub(crate) struct ArchiveLink {
     /// The age that a record may reach before the archive has it.
     pub(super) lag_max: Duration,
     pub(super) state: Mutex<ArchiveState>,
-    pub(super) noted: Mutex<Noted>,
+    pub(super) noted: Mutex<BarrierStates>,
     pub(super) leases: Mutex<Leases>,
     /// Set when the tasks start.
     pub(super) contents: OnceLock<Arc<dyn ArchiveContents>>,
@@ -148,9 +152,9 @@ impl Leases {
 
 /// The states that the barriers of backups have copied: for each group the oldest first, with token and time.
 #[derive(Debug, Default)]
-pub(crate) struct Noted(BTreeMap<GroupId, VecDeque<(u64, Duration, Checkpoint)>>);
+pub(crate) struct BarrierStates(BTreeMap<GroupId, VecDeque<(u64, Duration, Checkpoint)>>);
 
-impl Noted {
+impl BarrierStates {
     /// Keeps `state`, unless the backup has one already: a repeated request may arrive after the barrier has ended.
     pub(super) fn keep(&mut self, token: u64, now: Duration, state: Checkpoint) -> EntryId {
         let kept = self.0.entry(state.group).or_default();
@@ -232,18 +236,19 @@ impl ArchiveLink {
         Arc::new(Self { config, archive, reader, backups, requests, lag_max, state, noted, leases, contents })
     }
 
-    /// A store that fails stays a finding when other settings of its archive change.
+    /// Keeps the failure of the store in the health report if the URL is unchanged, and only other settings
+    /// of the archive change.
     pub(super) fn inherit_failure(&self, before: &Self) {
         if before.config.url == self.config.url {
-            let failing = locked(&before.state).failing.clone();
-            locked(&self.state).failing = failing;
+            let failing = before.state.lock().failing.clone();
+            self.state.lock().failing = failing;
         }
     }
 
     /// Lets the handle know what the archive has. Returns the requests for backups, but only to the first caller.
     pub(crate) fn serve(&self, contents: Arc<dyn ArchiveContents>) -> Option<mpsc::Receiver<BackupRequest>> {
         self.contents.get_or_init(|| contents);
-        locked(&self.requests).take()
+        self.requests.lock().take()
     }
 
     /// Lets the handle use the store.

@@ -1,4 +1,5 @@
-//! Configuration of a node, and the errors of its start.
+//! What a caller must provide to start a node: its configuration, with the defaults for a server. This file
+//! also has the errors with which a start can fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -28,7 +29,7 @@ use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 
 use super::executor::Executor;
-use super::fatal::Fatal;
+use super::fatal::FatalHook;
 use super::founding::{FoundingError, FoundingPlan};
 use super::observer::Observer;
 use super::threads::checkpoint_pace::CheckpointPace;
@@ -90,7 +91,7 @@ pub struct NodeConfig {
     /// The master keys, if any.
     pub encryption: Encryption,
     /// Ends the process after an error that leaves the durable state unknown.
-    pub fatal: Fatal,
+    pub fatal: FatalHook,
 }
 
 /// What to do with the data directory.
@@ -110,12 +111,12 @@ pub enum Start {
     Join,
     /// Give the directory a new incarnation, and ask the peers to add the node again. The state
     /// that is given up moves to quarantine.
-    Rejoin { given_up: GivenUp },
+    Rejoin { given_up: DiscardedState },
 }
 
 /// The state that a data directory gives up with its old incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GivenUp {
+pub enum DiscardedState {
     /// Nothing, and the directory keeps its incarnation: its raft log is readable again.
     Nothing,
     /// Votes, raft log and the checkpoints of the meta group. The other checkpoints and all
@@ -129,7 +130,7 @@ pub enum GivenUp {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reformat {
     /// What is given up.
-    pub given_up: GivenUp,
+    pub given_up: DiscardedState,
     /// The evidence for it.
     pub why: String,
 }
@@ -302,7 +303,7 @@ pub struct ArchiveConfig {
     /// Time between two restore drills. `None`: there are none.
     pub drill_every: Option<Duration>,
     /// What happens if records that are not archived fill the disks.
-    pub when_disk_full: WhenDiskFull,
+    pub when_disk_full: DiskFullPolicy,
     /// When the cluster takes backups by itself. `None`: never.
     pub backup_schedule: Option<BackupSchedule>,
 }
@@ -322,7 +323,7 @@ pub struct BackupSchedule {
 
 /// What a leader does if the disks of its group are full, and the local limits of a log wait for the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WhenDiskFull {
+pub enum DiskFullPolicy {
     /// It refuses appends until the archive has the records. Nothing is lost.
     Refuse,
     /// It removes the records beyond the local limits, and reports the gap in the archive. They are lost.
@@ -374,8 +375,9 @@ pub enum StartError {
     NoCredentials { node: NodeId, peers: usize },
     /// The list of voters is invalid.
     #[error(
-        "E1121 invalid voters {voters:?} for the new cluster, expected distinct nodes including node \
-         {node}: correct the list, and use the same one on every node"
+        "E1121 invalid voters [{}] for the new cluster, expected distinct nodes including node \
+         {node}: correct the list, and use the same one on every node",
+        voters.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     BadVoters { voters: Vec<NodeId>, node: NodeId },
     /// A thread cannot be started.

@@ -1,9 +1,11 @@
 //! Predicts when the disk will be full, so that operators can act days before.
 //!
 //! 1. The free space is sampled every five minutes.
-//! 2. Each window, from 20 minutes to 4 days, has four equal parts. Its growth is what three of them reach, and at most that
-//!    of the whole window. So one import is no growth, and an import in every night is.
-//! 3. A window predicts at most 24 times its own length. The earliest prediction is the forecast.
+//! 2. The forecast looks at several windows of time, from 20 minutes to 4 days. Each window has four equal
+//!    parts. The growth of a window is the rate that three of its parts reach, and at most the rate of the
+//!    whole window. So a single import does not count as growth, but an import in every night does.
+//! 3. A window looks ahead at most 24 times its own length, so a short trend gives no long forecast. The
+//!    earliest prediction is the forecast.
 //!
 //! Not here: disks that are full (`super::full_disks`).
 

@@ -1,14 +1,18 @@
-//! Sends what this node has seen to the list of events in the catalogue.
+//! Operators need one list of what has happened in the cluster. This module sends the events of this node to
+//! that list, which is in the catalogue (the cluster's replicated metadata).
 //!
 //! 1. Any code notes an event. The note waits in the [`outbox`], so the caller never waits.
-//! 2. One task sends the oldest notes to the meta group, and repeats that until they are applied. The catalogue
-//!    knows them by their numbers, so none counts twice.
-//! 3. The [`lookout`] notes what no other code is told: new leaders, missing members, and finished transfers.
+//! 2. One task sends the oldest notes to the meta group (the raft group that replicates the catalogue), and
+//!    repeats that until they are applied. The catalogue knows the notes by their numbers, so no note counts
+//!    twice.
+//! 3. The [`lookout`] notes the events that no other code sees: new leaders, missing members, and finished
+//!    transfers.
 //!
-//! Nothing is sent while nothing happens, and a recorded note causes no other one. So an idle cluster stays idle.
+//! Nothing is sent while nothing happens, and a recorded note causes no further note. So an idle cluster
+//! stays idle.
 //!
-//! The outbox is in memory: a crash loses the notes in it. The loss of an unsafe recovery is in a file until the
-//! catalogue has it (`crate::unsafe_recovery`).
+//! The outbox is in memory: a crash loses the notes in it. The note that an unsafe recovery may have lost
+//! records must survive a crash. So it is in a file until the catalogue has it (`crate::unsafe_recovery`).
 //!
 //! Not here: the list, and the events of changes of the catalogue (`tidelog_state::cluster::events`).
 
@@ -110,7 +114,7 @@ impl NodeHandle {
     pub fn describe_log(&self, log: LogId) -> String {
         match self.catalogue().name_of(log.generation) {
             Some(name) => format!("partition {} of channel {}", log.partition, quoted(name)),
-            None => format!("log {log}"),
+            None => format!("{log:#}"),
         }
     }
 

@@ -1,11 +1,12 @@
-//! Runs the tasks and threads of a node.
+//! The simulator must run the same code as a server, but deterministically. So a node runs all its tasks and
+//! threads through an executor that its caller provides.
 //!
 //! Each operation of the runtime with several steps is one asynchronous function. An executor runs it:
 //! - A server uses [`TokioExecutor`]: a tokio runtime, and threads of the operating system.
 //! - The simulator runs the same code in one thread and with virtual time.
 //!
-//! So the rest of the runtime spawns, sleeps and waits for deadlines only through [`Executor`]. The
-//! channels, watches and mutexes of `tokio::sync` need no tokio runtime.
+//! So the rest of the runtime spawns, sleeps and waits for deadlines only through [`Executor`]. The channels,
+//! watches and mutexes of `tokio::sync` need no tokio runtime.
 //!
 //! Not here: what time it is (the `Clock` of the configuration).
 
@@ -22,7 +23,7 @@ use crossbeam_channel::{Receiver, Select};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::fatal::{self, Fatal};
+use super::fatal::{self, FatalHook};
 
 /// A future without output, as an executor runs it.
 pub type Job = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -39,8 +40,12 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// The operating system cannot start a thread. Nothing runs.
-    fn spawn_thread(&self, name: &'static str, thread: Box<dyn NodeThread>, fatal: &Fatal)
-    -> io::Result<Job>;
+    fn spawn_thread(
+        &self,
+        name: &'static str,
+        thread: Box<dyn NodeThread>,
+        fatal: &FatalHook,
+    ) -> io::Result<Job>;
 
     /// Returns after `time`.
     fn sleep(&self, time: Duration) -> Job;
@@ -115,7 +120,7 @@ pub trait NodeThread: Send + 'static {
 }
 
 /// Tells a thread that the node ends: the channel gets disconnected. Nothing is ever sent.
-pub(super) type Ending = Receiver<Infallible>;
+pub(super) type ShutdownSignal = Receiver<Infallible>;
 
 /// When a thread makes its next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,7 +194,7 @@ impl Executor for TokioExecutor {
         &self,
         name: &'static str,
         mut thread: Box<dyn NodeThread>,
-        fatal: &Fatal,
+        fatal: &FatalHook,
     ) -> io::Result<Job> {
         let (running, ended) = oneshot::channel::<()>();
         fatal::spawn(name, fatal, running, move || {

@@ -1,11 +1,13 @@
-//! Ends the process if it can no longer keep its promises.
+//! Ends the process if the node no longer knows which data is durable. Otherwise the node could acknowledge
+//! records that are lost.
 //!
-//! That is the case after a failed sync, after a failed write of the raft log or of the votes, and
-//! after a panic on a thread of the node. It is then unknown which data is durable. The caller of
+//! That is the case after a failed sync, after a failed write of the raft log or of the votes, after a panic
+//! on a thread of the node, and if the data directory has disappeared or takes no more writes. The caller of
 //! `Node::start` provides the hook that ends the process. The next start recovers what is on disk.
 //!
-//! A program that embeds the node keeps its process, so its hook returns. A later sync may then succeed although data of the
-//! failed one is lost. So from the first failure on, no sync of the raft log runs, and no write is reported as durable.
+//! A program that embeds the node keeps its process, so its hook returns. A later sync may then succeed
+//! although data of the failed sync is lost. So from the first failure on, no sync of the raft log runs, and
+//! no write is reported as durable.
 //!
 //! Not here: corruption and full disks. They stop a replica, not the node.
 
@@ -14,26 +16,26 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::{Builder, JoinHandle};
 
+use parking_lot::Mutex;
 use tidelog_consensus::raft_log::{SyncPolicy, sync_failed};
 use tidelog_engine::directory::Clock;
 use tidelog_engine::replica::Engine;
 
 use crate::metrics::NodeMetrics;
-use crate::mutex::locked;
 
 /// The hook that ends the process, with a message. If it returns, the node
 /// acknowledges nothing more, and its owner must abandon it.
 #[derive(Clone)]
-pub struct Fatal {
+pub struct FatalHook {
     end: Arc<dyn Fn(&str) + Send + Sync>,
     engine: Arc<Mutex<Weak<Engine>>>,
     has_ended: Arc<AtomicBool>,
 }
 
-impl Fatal {
+impl FatalHook {
     /// Creates a hook from `end`, which ends the process or the node.
     #[must_use]
     pub fn new(end: impl Fn(&str) + Send + Sync + 'static) -> Self {
@@ -52,20 +54,20 @@ impl Fatal {
 
     /// The end first writes the buffers of `engine`. So the segments have all acknowledged records, also if the raft log is lost.
     pub(super) fn writes_buffers_of(&self, engine: &Arc<Engine>) {
-        *locked(&self.engine) = Arc::downgrade(engine);
+        *self.engine.lock() = Arc::downgrade(engine);
     }
 
     pub(super) fn end(&self, message: &str) {
         self.has_ended.store(true, Ordering::SeqCst);
-        let engine = locked(&self.engine).upgrade();
+        let engine = self.engine.lock().upgrade();
         engine.into_iter().for_each(|engine| engine.end_write_buffers());
         (self.end)(message);
     }
 }
 
-impl fmt::Debug for Fatal {
+impl fmt::Debug for FatalHook {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Fatal")
+        out.write_str("FatalHook")
     }
 }
 
@@ -73,7 +75,7 @@ impl fmt::Debug for Fatal {
 /// last action.
 pub(super) fn spawn(
     name: &str,
-    fatal: &Fatal,
+    fatal: &FatalHook,
     ended: impl Send + 'static,
     body: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
@@ -95,7 +97,7 @@ pub(super) fn spawn(
 pub(super) struct TimedSyncs {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) metrics: Arc<NodeMetrics>,
-    pub(super) fatal: Fatal,
+    pub(super) fatal: FatalHook,
 }
 
 impl SyncPolicy for TimedSyncs {

@@ -1,43 +1,46 @@
 //! Founding: how empty nodes decide, without a flag, whether they begin a cluster or join one.
 //!
-//! The configuration lists the **hosts**. The one with the lowest id is the **decider**.
-//! 1. A node formats its empty directory, and notes there that it is empty (`record`). So it keeps
-//!    its incarnation over a restart.
-//! 2. It asks all nodes that it reaches for their [`Standing`], in rounds. `rule` judges the answers.
-//! 3. If every host is empty in two consecutive rounds, with the same incarnation, the decider
-//!    writes the first catalogue. That **genesis** names the incarnation of each founder.
-//! 4. A node that has the genesis answers with it. An empty node that it names takes it, and starts
-//!    its first replicas. Every other empty node joins, and gets new replica ids.
+//! A node with a wiped disk looks like a node of a new cluster. It must not found a second cluster beside the
+//! existing cluster.
+//!
+//! The configuration lists the **hosts**. The host with the lowest id is the **decider**.
+//! 1. A node formats its empty directory, and notes there that it is empty (`record`). So it keeps its
+//!    *incarnation*, the random id of the directory, over a restart.
+//! 2. The node asks all nodes that it reaches in rounds for their [`Standing`]: empty, founder, or member of
+//!    a cluster. `rule` judges the answers.
+//! 3. If every host is empty in two consecutive rounds, with the same incarnation, the decider writes the
+//!    first catalogue, which is the cluster's replicated metadata. That **genesis** names the incarnation of
+//!    each founder.
+//! 4. A node that has the genesis answers with it. An empty node that the genesis names takes the genesis,
+//!    and starts its first replicas. Every other empty node joins, and gets new replica ids.
 //!
 //! Why this is safe:
-//! - An incarnation is empty until it has a replica, and never again. So all hosts were empty at one
-//!   moment between the two rounds, and none of them had a vote or a record.
-//! - An answer from before that moment may still be under way, with the genesis of a wiped decider. So
-//!   a node discards its own open round when it answers the second round ([`Round`]).
+//! - An incarnation is empty until it has a replica, and never again. So all hosts were empty at one moment
+//!   between the two rounds, and none of them had a vote or a record.
+//! - An answer from before that moment may still be under way, with the genesis of a wiped decider. So a node
+//!   discards its own open round when it answers the second round ([`Round`]).
 //! - A wiped directory has another incarnation, so it never takes the replicas of its predecessor.
 //!
-//! Not here: the questions and the start of the replicas (`super::cluster::register`).
+//! Not here: the questions and the start of the replicas (`super::cluster::founding_rounds`).
 
 mod record;
 mod rule;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use parking_lot::Mutex;
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::replica::Engine;
 use tidelog_messages::access::UserKeys;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
 
-use crate::mutex::locked;
-
 pub use record::FoundingError;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) use record::decodes;
 pub(super) use record::{Stage, forget, read, take, write};
-pub use rule::Waiting;
+pub use rule::FoundingDelay;
 pub(super) use rule::{FoundingAction, Genesis, Standing, judge, other_zones};
 
 /// After this many refusals in a row, at least 30 s, the other machine is no process that has just ended.
@@ -83,7 +86,7 @@ pub(super) enum Phase {
 
 /// The state of one process.
 #[derive(Debug)]
-pub(super) struct Founding {
+pub(super) struct FoundingState {
     pub(super) plan: FoundingPlan,
     data_groups: u32,
     phase: Mutex<Phase>,
@@ -91,7 +94,7 @@ pub(super) struct Founding {
     refusals: AtomicU32,
 }
 
-impl Founding {
+impl FoundingState {
     /// For a node that does not follow the rule.
     pub(super) fn of_member() -> Self {
         Self {
@@ -128,17 +131,17 @@ impl Founding {
     }
 
     pub(super) fn phase(&self) -> Phase {
-        locked(&self.phase).clone()
+        self.phase.lock().clone()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        matches!(*locked(&self.phase), Phase::Empty(_) | Phase::Duplicate)
+        matches!(*self.phase.lock(), Phase::Empty(_) | Phase::Duplicate)
     }
 
     /// The answer to another node. `confirms`: the decider asks for the second time. `None` while a crash
     /// could make the node empty again.
     pub(super) fn answer(&self, incarnation: Incarnation, confirms: bool) -> Option<Standing> {
-        match &mut *locked(&self.phase) {
+        match &mut *self.phase.lock() {
             Phase::Empty(round) => {
                 round.0 = round.0.wrapping_add(u64::from(confirms));
                 Some(Standing::Empty {
@@ -157,10 +160,10 @@ impl Founding {
     ///
     /// # Errors
     /// The answers may be outdated. The node is still empty.
-    pub(super) fn leave(&self, round: Round, next: Phase) -> Result<(), Waiting> {
-        let mut phase = locked(&self.phase);
+    pub(super) fn leave(&self, round: Round, next: Phase) -> Result<(), FoundingDelay> {
+        let mut phase = self.phase.lock();
         if *phase != Phase::Empty(round) {
-            return Err(Waiting::Changed);
+            return Err(FoundingDelay::Changed);
         }
         *phase = next;
         Ok(())
@@ -174,16 +177,16 @@ impl Founding {
         refusals >= REFUSALS_MAX
     }
 
-    /// The disk has what the last [`Founding::leave`] began.
+    /// The disk has what the last [`FoundingState::leave`] began.
     pub(super) fn arrive(&self, next: Phase) {
-        *locked(&self.phase) = next;
+        *self.phase.lock() = next;
     }
 
     /// The genesis of a cluster of these directories.
-    pub(super) fn genesis(&self, founders: &BTreeMap<NodeId, Incarnation>) -> Result<Genesis, Waiting> {
+    pub(super) fn genesis(&self, founders: &BTreeMap<NodeId, Incarnation>) -> Result<Genesis, FoundingDelay> {
         let groups: Vec<_> = (1..=u64::from(self.data_groups)).map(GroupId).collect();
         let catalogue = Catalogue::founded(&groups, founders, &self.plan.users);
-        let catalogue = catalogue.map_err(|refusal| Waiting::Failed { reason: refusal.to_string() })?;
+        let catalogue = catalogue.map_err(|refusal| FoundingDelay::Failed { reason: refusal.to_string() })?;
         Ok(Genesis::of(&catalogue))
     }
 }
@@ -196,11 +199,12 @@ mod tests {
     /// hosts empty, and founds a cluster with this node. So this node must not take the old genesis.
     #[test]
     fn a_node_that_has_confirmed_a_founding_discards_the_answers_that_it_was_waiting_for() {
-        let founding = Founding { phase: Mutex::new(Phase::Empty(Round(0))), ..Founding::of_member() };
+        let founding =
+            FoundingState { phase: Mutex::new(Phase::Empty(Round(0))), ..FoundingState::of_member() };
         let old = founding.genesis(&[(NodeId(1), Incarnation(7))].into()).unwrap();
         let Phase::Empty(asked) = founding.phase() else { panic!("it is empty") };
         assert!(matches!(founding.answer(Incarnation(7), true), Some(Standing::Empty { .. })));
-        assert_eq!(founding.leave(asked, Phase::Taking(old.clone())), Err(Waiting::Changed));
+        assert_eq!(founding.leave(asked, Phase::Taking(old.clone())), Err(FoundingDelay::Changed));
 
         let Phase::Empty(asked) = founding.phase() else { panic!("it is still empty") };
         assert!(founding.answer(Incarnation(7), false).is_some(), "a first round changes nothing");

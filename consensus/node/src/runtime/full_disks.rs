@@ -1,28 +1,34 @@
-//! Nodes with full disks, and their effect on appends.
+//! A full disk must not stop the commands that free space. This module tracks which nodes have full disks,
+//! and decides which commands a leader still accepts.
 //!
-//! - If fewer than a majority of a group's voters have free disk space, the leader refuses appends
-//!   before it proposes them. They could use up the last bytes and never become durable. Other
+//! - If fewer than a majority of a raft group's voters have free disk space, the leader refuses appends
+//!   before it proposes them. Such appends could use up the last bytes and never become durable. Other
 //!   commands continue, so that trims and deletions can free space.
-//! - A leader with a full disk refuses appends too, because it could not apply them. It transfers
-//!   its groups to voters with free disk space.
-//! - Meanwhile clients may store only [`STATE_BYTES_MAX`] of offsets, cursors, members and new transactions. The
-//!   rest of the disk reserve is for trims, the ends of transactions, and the next start.
-//! - Dead letters for which retention waits go on while they fit. Each node with a full disk says how many bytes do.
-//! - Work queues go on, because finished jobs may free space. They stop while the disks are *exhausted*: three quarters of
-//!   the reserve are used up. So do letters. Operators can still discard dead letters, up to [`SETTLING_BYTES_MAX`].
+//! - A leader with a full disk refuses appends too, because it could not apply them. It transfers its groups
+//!   to voters with free disk space.
+//! - Meanwhile clients may store only [`STATE_BYTES_MAX`] of offsets, cursors, members and new transactions.
+//!   Each node keeps a *disk reserve*: space that it frees when the disk is full. The rest of that reserve is
+//!   for trims, the ends of transactions, and the next start.
+//! - A *dead letter* is the copy of a job that a work queue has given up. If retention can remove the job
+//!   only after its letter is stored, the letter is accepted while it fits. Each node with a full disk
+//!   reports how many bytes fit.
+//! - Work queues continue, because finished jobs may free space. They stop while the disks are *exhausted*:
+//!   three quarters of the reserve are used up. Dead letters stop then too. Operators can still discard dead
+//!   letters, up to [`SETTLING_BYTES_MAX`].
 //! - Appends continue automatically once there is free disk space.
 //!
-//! Each node checks its own disk about every second (`super::threads::checkpointer`). While the
-//! disk is full, the node repeats a notice to all connected nodes. Each notice expires after 5 s.
-//! So nodes with free disk space send nothing, and a lost notice does no harm.
+//! Each node checks its own disk about every second (`super::threads::checkpointer`). While the disk is full,
+//! the node repeats a notice to all connected nodes. Each notice expires after 5 s. So nodes with free disk
+//! space send nothing, and a lost notice does no harm.
 //!
 //! Not here: disk space that is reserved for trims and recovery (the engine).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_consensus::core::{GroupStatus, Members};
 use tidelog_consensus::transport::Fullness;
 use tidelog_engine::directory::Clock;
@@ -33,8 +39,6 @@ use tidelog_state::queues::QueueCommand;
 use tidelog_state::transactions::TransactionCommand;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tidelog_wire::lengths::wide;
-
-use crate::mutex::locked;
 
 /// Interval between two notices.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
@@ -90,7 +94,7 @@ impl FullDisks {
     /// Locks the state, without expired notices.
     fn known(&self) -> MutexGuard<'_, DiskStates> {
         let now = self.clock.now();
-        let mut known = locked(&self.known);
+        let mut known = self.known.lock();
         known.others.retain(|_, (_, notified_at)| now.saturating_sub(*notified_at) < NOTICE_VALID);
 
         let any_full = known.this_node.is_some() || !known.others.is_empty();
@@ -112,7 +116,7 @@ impl FullDisks {
     /// Whether a group that refuses appends takes `bytes` of dead letters for which retention waits. Counts them.
     pub(super) fn admits_letters(&self, status: Option<&GroupStatus>, bytes: usize) -> bool {
         let now = self.clock.now();
-        let mut recent = locked(&self.recent_letters);
+        let mut recent = self.recent_letters.lock();
         let before = if now < recent.1 { recent.0 } else { 0 };
         let after = before.saturating_add(wide(bytes.saturating_add(ENTRY_BYTES)));
 

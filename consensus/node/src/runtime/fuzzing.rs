@@ -1,4 +1,5 @@
-//! Entry points for the fuzz targets: requests between nodes that are not raft messages.
+//! Bytes from other nodes may be hostile. These entry points let the fuzz targets reach the private decoders
+//! of the requests that are not raft messages, and of the founding.
 
 use tidelog_wire::fields::Field;
 

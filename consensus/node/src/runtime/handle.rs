@@ -1,9 +1,10 @@
-//! The handle to a running node, for all other code.
+//! The handle to a running node. The broker and maintenance must not depend on the node's threads and queues,
+//! so they use only this handle.
 //!
-//! - [`NodeHandle::submit`] queues a command before it returns. So the commands of one caller are
-//!   proposed in the order of its calls. The outcome comes later. An error says whether the command
-//!   may still be applied.
-//! - Catalogue, statuses and applied indexes can be watched.
+//! - [`NodeHandle::submit`] queues a command before it returns. So the commands of one caller are proposed in
+//!   the order of its calls. The outcome comes later. An error says whether the command may still be applied.
+//! - Callers can watch the catalogue (the cluster's replicated metadata), the statuses of the replicas, and
+//!   their applied indexes.
 //! - [`NodeHandle::stop`] transfers leadership, takes the last checkpoints and joins the threads.
 //!   [`NodeHandle::abandon`] leaves the same state as a killed process.
 //!
@@ -21,10 +22,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
+use parking_lot::Mutex;
 use tidelog_consensus::core::{GroupStatus, Input, ProposeError, Token};
 use tidelog_consensus::transport::{Network, TransportError};
 use tidelog_engine::directory::Clock;
@@ -39,22 +41,21 @@ use tokio::sync::{oneshot, watch};
 
 use super::archive_link::ArchiveInUse;
 use super::cluster::cluster_time::ClusterTime;
-use super::cluster::member_state::{BrokerService, Confirmed, LastReadiness, LoadState, PeerViews};
+use super::cluster::member_state::{BrokerService, LastConfirmation, LastReadiness, LoadState, PeerViews};
 use super::cluster::recent_peers::RecentPeers;
-use super::config::{GivenUp, Reformat};
+use super::config::{DiscardedState, Reformat};
 use super::events::outbox::Outbox;
 use super::executor::watchdog::{Pace, Watchdog};
 use super::executor::{Executor, Job};
-use super::founding::Founding;
+use super::founding::FoundingState;
 use super::full_disks::FullDisks;
 use super::snapshots::SnapshotManager;
-use super::threads::apply_queue::{ApplyBox, ApplyInput};
+use super::threads::apply_queue::{ApplyInput, ApplyQueue};
 use super::threads::inbox::Inbox;
-use super::threads::published::Published;
+use super::threads::published::PublishedState;
 use super::threads::waiters::{Reply, Waiters};
 use crate::keys::{KeyStore, Keyring};
 use crate::metrics::NodeMetrics;
-use crate::mutex::locked;
 
 /// First and longest wait for the answer to a read-index round. Then the round is repeated.
 const READ_ROUND: (Duration, Duration) = (Duration::from_millis(150), Duration::from_millis(1_200));
@@ -64,16 +65,16 @@ const READ_PAUSE: Duration = Duration::from_millis(10);
 /// A running node. Clones refer to the same node.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<HandleState>,
 }
 
 /// State shared by all handles.
-pub(super) struct Shared {
+pub(super) struct HandleState {
     pub(super) identity: Identity,
-    pub(super) published: Arc<Published>,
+    pub(super) published: Arc<PublishedState>,
     pub(super) inbox: Arc<Inbox>,
     pub(super) recent_peers: Arc<RecentPeers>,
-    pub(super) apply: Arc<ApplyBox>,
+    pub(super) apply: Arc<ApplyQueue>,
     pub(super) waiters: Arc<Waiters>,
     pub(super) readers: LogReaders,
     pub(super) full_disks: Arc<FullDisks>,
@@ -101,21 +102,21 @@ pub(super) struct Shared {
     pub(super) retired: AtomicBool,
     /// Whether the node may have started before its catalogue listed it.
     pub(super) joined: bool,
-    pub(super) founding: Founding,
+    pub(super) founding: FoundingState,
     pub(super) reformat: watch::Sender<Option<Reformat>>,
     pub(super) readiness: LastReadiness,
-    pub(super) confirmed: Confirmed,
+    pub(super) confirmed: LastConfirmation,
     pub(super) peer_views: PeerViews,
     pub(super) load: LoadState,
     pub(super) broker: Mutex<Option<Arc<BrokerService>>>,
     /// Threads and tasks. The call that ends the node takes them.
-    pub(super) running: Mutex<Option<Running>>,
+    pub(super) running: Mutex<Option<ThreadsAndTasks>>,
 }
 
 /// Threads, tasks and resources that end with the node.
-pub(super) struct Running {
+pub(super) struct ThreadsAndTasks {
     pub(super) threads: Threads,
-    /// Dropped once the raft thread has ended: see [`Ending`](super::executor::Ending).
+    /// Dropped once the raft thread has ended: see [`ShutdownSignal`](super::executor::ShutdownSignal).
     pub(super) ending: Sender<Infallible>,
     /// They end by themselves when the node stops.
     pub(super) tasks: Vec<oneshot::Receiver<()>>,
@@ -130,7 +131,7 @@ pub(super) struct Threads {
     pub(super) log_reader: Job,
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for HandleState {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Node").field("identity", &self.identity).finish_non_exhaustive()
     }
@@ -138,7 +139,7 @@ impl std::fmt::Debug for Shared {
 
 /// A handle that does not keep the node alive.
 #[derive(Clone, Debug)]
-pub(super) struct WeakHandle(Weak<Shared>);
+pub(super) struct WeakHandle(Weak<HandleState>);
 
 impl WeakHandle {
     pub(super) fn upgrade(&self) -> Option<NodeHandle> {
@@ -190,12 +191,12 @@ impl NodeHandle {
     /// Notes that a client uses a channel, so that it is not deleted as unused. Appends are noted
     /// already.
     pub fn note_use(&self, generation: Generation) {
-        locked(&self.shared.uses).insert(generation);
+        self.shared.uses.lock().insert(generation);
     }
 
     /// The channels that clients have used since the last call.
     pub(crate) fn take_uses(&self) -> BTreeSet<Generation> {
-        std::mem::take(&mut *locked(&self.shared.uses))
+        std::mem::take(&mut *self.shared.uses.lock())
     }
 
     /// Watches the progress of the node's threads and background tasks.
@@ -213,8 +214,8 @@ impl NodeHandle {
     ) {
         let mut stopping = self.watch_stopping();
         let task = self.watchdog().watch(name, pace, task);
-        let mut running = locked(&self.shared.running);
-        let Some(Running { tasks, .. }) = running.as_mut() else { return };
+        let mut running = self.shared.running.lock();
+        let Some(ThreadsAndTasks { tasks, .. }) = running.as_mut() else { return };
         tasks.push(self.shared.executor.start(async move {
             tokio::select! {
                 biased;
@@ -254,7 +255,8 @@ impl NodeHandle {
         self.shared.readers.reader(log)
     }
 
-    /// The open logs of this node with their marks, and its consumer groups.
+    /// The open logs of this node with their replicated state, such as log starts and cursors, and its
+    /// consumer groups.
     #[must_use]
     pub fn readers(&self) -> &LogReaders {
         &self.shared.readers
@@ -291,7 +293,7 @@ impl NodeHandle {
     }
 
     pub(super) fn demand(&self, reformat: Reformat) {
-        let how = if reformat.given_up == GivenUp::Nothing { "" } else { " with a new incarnation" };
+        let how = if reformat.given_up == DiscardedState::Nothing { "" } else { " with a new incarnation" };
         tracing::error!("this node must restart{how}: {}", reformat.why);
         self.shared.reformat.send_replace(Some(reformat));
     }
@@ -403,7 +405,7 @@ impl NodeHandle {
         self.shared.transport.as_deref()
     }
 
-    /// Findings and actions of recovery, one line each.
+    /// What recovery has found and done at this start, one line each.
     #[must_use]
     pub fn recovery_notes(&self) -> &[String] {
         &self.shared.notes

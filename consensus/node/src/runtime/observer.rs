@@ -1,13 +1,14 @@
-//! Shows each step of a running node to an observer. Servers have none. The simulator passes what it
-//! sees to its checkers.
+//! The simulator must see each step of a running node to check it. An observer gets these steps. Servers have
+//! no observer.
 //!
-//! An observer sees everything that goes into the raft core and comes out of it, and everything that
-//! is applied, in the order in which it happens. It is called before the node acts on it. It cannot
-//! change anything.
+//! An observer sees everything that goes into the raft core and comes out of it, and everything that is
+//! applied, in the order in which it happens. The node calls the observer before the core takes an input,
+//! before it executes the core's effects, and after it has applied entries. The observer cannot change
+//! anything.
 
 use std::fmt;
 
-use tidelog_consensus::core::{Committed, Effects, GroupStatus, Input, NodeCore, Token};
+use tidelog_consensus::core::{CommittedEntry, Effects, GroupStatus, Input, NodeCore, Token};
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::GroupId;
 
@@ -23,5 +24,5 @@ pub trait Observer: fmt::Debug + Send + Sync + 'static {
     fn demands(&self, core: &NodeCore, effects: &Effects);
 
     /// These entries were applied, with one outcome for each entry that has a command.
-    fn applies(&self, group: GroupId, entries: &[Committed], outcomes: &[(Option<Token>, Outcome)]);
+    fn applies(&self, group: GroupId, entries: &[CommittedEntry], outcomes: &[(Option<Token>, Outcome)]);
 }

@@ -12,7 +12,7 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 
 use super::{
-    Addresses, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning, Start, SystemClock, TokioExecutor,
+    Addresses, Executor, FatalHook, NodeConfig, NodeHandle, NodeTuning, Start, SystemClock, TokioExecutor,
 };
 use crate::metrics::NodeMetrics;
 
@@ -49,7 +49,7 @@ pub(super) fn config(dir: &TempDir) -> NodeConfig {
         metrics: Arc::new(NodeMetrics::default()),
         archive: None,
         encryption: crate::keys::Encryption::default(),
-        fatal: Fatal::new(|message| panic!("fatal: {message}")),
+        fatal: FatalHook::new(|message| panic!("fatal: {message}")),
     }
 }
 

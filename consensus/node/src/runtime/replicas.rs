@@ -1,26 +1,28 @@
-//! Replicas at run time: how this node starts, restarts, repairs and removes one.
+//! Starts, restarts, repairs and removes the replicas of a running node. A crash at any step must not leave a
+//! replica that has forgotten its votes or entries, so the order of the steps matters.
 //!
-//! **Start.** The earlier replica of the group on this node is stopped, and its state machine is
-//! closed. Then one write clears the group's raft log and records the new replica id. It is
-//! durable, and comes after all earlier writes. Only then the new replica takes part: empty, or
-//! with the first checkpoint of its group. So a crash leaves either nothing, or a replica that the
-//! next start finds. If the raft log has this replica already, it is not cleared, and the replica
-//! continues from it. If it has a newer replica, the request comes from an outdated catalogue, and
-//! the newer one stays.
+//! **Start.** The earlier replica of the raft group on this node is stopped, and its state machine is closed.
+//! Then one write clears the group's raft log and records the new replica id. That write is durable, and
+//! comes after all earlier writes. Only then the new replica takes part: empty, or with the first checkpoint
+//! of its group. So a crash leaves either nothing, or a replica that the next start finds. If the raft log
+//! already names this replica, the log is not cleared, and the replica continues from it. If the raft log
+//! names a newer replica, the request comes from an outdated catalogue (the cluster's replicated metadata),
+//! and the newer replica stays.
 //!
-//! **Restart.** A replica that a disk error has halted restarts as it would with the node: a
-//! started installation of a snapshot is finished, the logs are recovered, and the entries after
-//! the checkpoint are applied again. If the replica has lost segments, it first gets them from
-//! another node. If entries after its checkpoint are damaged, it stays halted until they are repaired.
+//! **Restart.** A replica that a disk error has halted (taken out of service) restarts as it would with the
+//! node: a started installation of a snapshot is finished, the logs are recovered, and the entries after the
+//! checkpoint are applied again. If the replica has lost segments, it first gets them from another node. If
+//! entries after its checkpoint are damaged, it stays halted until they are repaired.
 //!
-//! **Removal.** The caller has checked that the group no longer needs the replica. It is stopped,
-//! and its state machine is closed. Then its checkpoints, its logs and its raft log are removed, in
-//! this order. After a crash in between, the replica does not count, and the removal is repeated.
+//! **Removal.** The caller has checked that the group no longer needs the replica. The replica is stopped,
+//! and its state machine is closed. Then its checkpoints, its logs and its raft log are removed, in this
+//! order. After a crash in between, the raft group still does not need the replica, and the removal is
+//! repeated.
 //!
 //! | file | content |
 //! |---|---|
 //! | `beginning` | with which data a replica starts |
-//! | `splits` | when the child of a split may open its logs |
+//! | `splits` | when a raft group that was split off another group may open its logs |
 //! | `opening` | opens its logs, and keeps the frames that its raft log needs |
 //! | `resuming` | when a halted replica restarts |
 //! | `repair` | when a damaged replica is repaired |
@@ -61,13 +63,13 @@ use tokio::sync::oneshot;
 use super::executor::Executor;
 use super::snapshots::repair::Repair;
 use super::snapshots::{SnapshotManager, logs_named};
-use super::threads::apply_queue::{ApplyBox, ApplyInput};
+use super::threads::apply_queue::{ApplyInput, ApplyQueue};
 use super::threads::checkpointer::CheckpointerInput;
 use super::threads::inbox::Inbox;
-use super::threads::published::{Published, Statuses};
-use super::threads::writer_queue::{ToWriter, WriterInput};
+use super::threads::published::{PublishedState, Statuses};
+use super::threads::writer_queue::{WriterInput, WriterSender};
 use crate::unsafe_recovery::Remains;
-use beginning::{Beginning, Held};
+use beginning::{ReplicaSetup, StoredGroup};
 use error::ReplicaError;
 
 /// Time limit for the answer of a thread. On a full disk, the log writer waits for free space.
@@ -83,10 +85,10 @@ pub(super) struct Replicas {
     pub(super) raft_log: Arc<dyn RaftLog>,
     /// The votes that the start of the node found.
     pub(super) votes: BTreeMap<GroupId, Vote>,
-    pub(super) published: Arc<Published>,
+    pub(super) published: Arc<PublishedState>,
     pub(super) inbox: Arc<Inbox>,
-    pub(super) writer: ToWriter,
-    pub(super) apply: Arc<ApplyBox>,
+    pub(super) writer: WriterSender,
+    pub(super) apply: Arc<ApplyQueue>,
     pub(super) checkpointer: Sender<CheckpointerInput>,
     pub(super) snapshots: Arc<SnapshotManager>,
     /// Locked by the scrub or the compaction that reads now.
@@ -119,7 +121,7 @@ impl Replicas {
             held.checkpoint = self.first_checkpoint(group).await?;
         }
 
-        let Beginning { named, first, start } = held.begin(group, replica, genesis);
+        let ReplicaSetup { named, first, start } = held.begin(group, replica, genesis);
         if let Some(named) = named {
             let engine = Arc::clone(&self.engine);
             self.blocking(move || Ok(forget_repair(&engine, group)?)).await?;
@@ -309,11 +311,11 @@ impl Replicas {
         self.answered(written).await
     }
 
-    async fn held(&self, group: GroupId, replica: ReplicaId) -> Result<Held, ReplicaError> {
+    async fn held(&self, group: GroupId, replica: ReplicaId) -> Result<StoredGroup, ReplicaError> {
         let engine = Arc::clone(&self.engine);
         let raft_log = Arc::clone(&self.raft_log);
         let vote = self.votes.get(&group).copied();
-        let load = move || Ok(Held::load(&engine, raft_log.as_ref(), vote.as_ref(), group, replica)?);
+        let load = move || Ok(StoredGroup::load(&engine, raft_log.as_ref(), vote.as_ref(), group, replica)?);
         self.blocking(load).await
     }
 
@@ -326,7 +328,7 @@ impl Replicas {
         catalogue: Arc<Catalogue>,
         is_forgotten: bool,
     ) -> Result<Option<Remains>, ReplicaError> {
-        let may_run = |held: Held| vouch(&held.start_of(group, replica)).is_ok();
+        let may_run = |held: StoredGroup| vouch(&held.start_of(group, replica)).is_ok();
         if !is_forgotten && self.held(group, replica).await.is_ok_and(may_run) {
             return Ok(None);
         }

@@ -1,22 +1,27 @@
-//! Snapshots in the runtime: exported, fetched and installed on other threads than the raft thread.
+//! A follower needs a snapshot if its leader no longer has the entries that it lacks (section 7 of the Raft
+//! paper, <https://raft.github.io/raft.pdf>).
 //!
-//! - **Export**: a blocking thread lists the files of the newest checkpoint in a
-//!   manifest. If that checkpoint is too old, it first requests a newer one. A pin keeps the files
-//!   until no node has fetched them for a while.
-//! - **Fetch**: one at a time for each group, on a blocking thread. It waits for the
-//!   network and writes to staging. Any connected node may send the files. New snapshot metadata
-//!   ends an older fetch. Files that are used in place stay pinned until the snapshot is installed,
-//!   or until the core no longer needs it.
+//! A snapshot may have many large files. So other threads than the raft thread export, fetch and install it:
+//!
+//! - **Export**: a blocking thread lists the files of the newest checkpoint in a manifest. If that checkpoint
+//!   is too old, the export first requests a newer checkpoint. The files are *pinned* (protected from
+//!   deletion) until no node has fetched them for a while.
+//! - **Fetch**: one at a time for each raft group, on a blocking thread. It waits for the network and writes
+//!   to a staging directory. Any connected node may send the files. New snapshot metadata ends an older
+//!   fetch. Local files that the snapshot can reuse stay pinned until the snapshot is installed, or until the
+//!   core no longer needs it.
 //! - **Space** (`space`): what a fetch does if the disk is almost full.
-//! - **Installation**: on a blocking thread, with the group's state machine closed. A start
-//!   continues it if the raft log has an install mark. If the disk prevented it, it continues when
-//!   the replica restarts (`super::replicas::resuming`).
-//! - **Repair** (`repair`): the same for a replica that has all entries but has lost some segments.
-//! - **Descriptions** (`descriptions`): what an export does about a segment without a usable header or footer.
+//! - **Installation**: on a blocking thread, with the group's state machine closed. A start continues the
+//!   installation if the raft log has an *install mark*, the durable note that an installation has begun. If
+//!   the disk prevented the installation, it continues when the replica restarts
+//!   (`super::replicas::resuming`).
+//! - **Repair** (`repair`): a fetch and an installation for a replica that has all entries but has lost some
+//!   segments.
+//! - **Descriptions** (`descriptions`): what an export does about a segment without a usable header or
+//!   footer.
 //! - **Cleanup**: the staged files of a cancelled fetch are removed after a while.
 //!
-//! When the node ends, the fetches end first, so that no thread accesses the data directory
-//! afterwards.
+//! When the node ends, the fetches end first, so that no thread accesses the data directory afterwards.
 //!
 //! Not here: manifests, staging, and the steps of the installation (`tidelog_consensus::snapshot`).
 
@@ -30,14 +35,17 @@ pub(super) mod transfers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot, Remedy, Staged};
+use parking_lot::Mutex;
+use tidelog_consensus::core::{
+    ExportRequest, Input, Remedy, SnapshotFetch, SnapshotInstallation, StagingOutcome,
+};
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError};
 use tidelog_consensus::snapshot::{
-    Ended, Exports, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest, StagedSnapshot,
+    Exports, FetchStep, Fetcher, SnapshotError, SnapshotPart, SnapshotRequest, StagedSnapshot, TransferEnd,
     are_in_place, build_manifest, discard_staged, finish_repair, install, remove_obsolete_again,
     staged_groups,
 };
@@ -49,13 +57,12 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::oneshot;
 
 use super::executor::{Executor, is_running};
-use super::fatal::Fatal;
+use super::fatal::FatalHook;
 use super::replicas::error::ReplicaError;
-use super::threads::apply_queue::{ApplyBox, ApplyInput};
+use super::threads::apply_queue::{ApplyInput, ApplyQueue};
 use super::threads::inbox::Inbox;
 use crate::metrics::NodeMetrics;
-use crate::mutex::locked;
-use bandwidth::{Bandwidth, Limited};
+use bandwidth::{Bandwidth, ThrottledObject};
 use descriptions::Descriptions;
 use transfers::Transfers;
 
@@ -73,15 +80,15 @@ type WantedExports = BTreeMap<GroupId, (RaftIndex, Option<Duration>)>;
 /// Exports, fetches and installs the snapshots of this node.
 pub(super) struct SnapshotManager {
     inbox: Arc<Inbox>,
-    apply: Arc<ApplyBox>,
+    apply: Arc<ApplyQueue>,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) executor: Arc<dyn Executor>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) transfers: Transfers,
     pub(super) bandwidth: Arc<Bandwidth>,
-    fatal: Fatal,
+    fatal: FatalHook,
     /// `None` once the node has ended.
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<SnapshotResources>>,
     fetches: Mutex<BTreeMap<GroupId, Fetch>>,
     wanted_exports: Mutex<WantedExports>,
     /// Groups whose files are being listed for an export.
@@ -92,7 +99,7 @@ pub(super) struct SnapshotManager {
 
 /// The connections that snapshots need.
 #[derive(Clone)]
-struct Open {
+struct SnapshotResources {
     engine: Arc<Engine>,
     raft_log: Arc<dyn RaftLog>,
     exports: Arc<Exports>,
@@ -104,7 +111,7 @@ struct Open {
 #[derive(Default)]
 struct Fetch {
     /// The newest snapshot metadata. A fetch of any other snapshot ends.
-    wanted: Option<FetchSnapshot>,
+    wanted: Option<SnapshotFetch>,
     /// Locked by the running fetch, so that no two fetches write the same staging files.
     staging_lock: Arc<tokio::sync::Mutex<()>>,
     /// Keeps the files that the staged snapshot uses in place.
@@ -126,11 +133,11 @@ enum Purpose {
 /// The connections of a [`SnapshotManager`] to the rest of the node.
 pub(super) struct SnapshotWiring {
     pub(super) inbox: Arc<Inbox>,
-    pub(super) apply: Arc<ApplyBox>,
+    pub(super) apply: Arc<ApplyQueue>,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) executor: Arc<dyn Executor>,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) fatal: Fatal,
+    pub(super) fatal: FatalHook,
 }
 
 impl SnapshotManager {
@@ -140,7 +147,7 @@ impl SnapshotManager {
         // The cleanup must know the files that an earlier run has staged.
         let staged = staged_groups(engine.storage().as_ref(), engine.dir());
         let fetches = staged.into_iter().map(|group| (group, Fetch::default())).collect();
-        let open = Open { engine, raft_log, exports: Arc::new(exports), transport: None };
+        let open = SnapshotResources { engine, raft_log, exports: Arc::new(exports), transport: None };
         Arc::new(Self {
             inbox,
             apply,
@@ -161,13 +168,13 @@ impl SnapshotManager {
 
     /// Sets the transport once it has started.
     pub(super) fn connect(&self, transport: Arc<dyn Network>) {
-        if let Some(open) = &mut *locked(&self.open) {
+        if let Some(open) = &mut *self.open.lock() {
             open.transport = Some(transport);
         }
     }
 
-    fn files(&self) -> Option<Open> {
-        locked(&self.open).clone()
+    fn files(&self) -> Option<SnapshotResources> {
+        self.open.lock().clone()
     }
 
     /// The engine and the raft log. `None` once the node has ended.
@@ -177,19 +184,19 @@ impl SnapshotManager {
 
     /// Whether the node has ended. Then no thread may access its files.
     pub(super) fn is_closed(&self) -> bool {
-        locked(&self.open).is_none()
+        self.open.lock().is_none()
     }
 
     /// Ends all fetches, then releases all files and connections.
     pub(super) async fn close(&self) {
-        drop(locked(&self.open).take());
-        let tasks = std::mem::take(&mut *locked(&self.tasks));
+        drop(self.open.lock().take());
+        let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
             if task.await.is_err() {
                 tracing::error!("a snapshot task has panicked");
             }
         }
-        locked(&self.fetches).clear();
+        self.fetches.lock().clear();
     }
 
     /// Ends unused exports, repeats requests for checkpoints, and removes the staged files of
@@ -200,7 +207,7 @@ impl SnapshotManager {
         for (group, snapshot) in open.exports.expire(now_ms) {
             self.inbox.push_input(Input::SnapshotWithdrawn { group, snapshot });
         }
-        locked(&self.tasks).retain_mut(is_running);
+        self.tasks.lock().retain_mut(is_running);
         self.remind(now);
         self.sweep(now);
         self.ask_for_descriptions(now);
@@ -217,7 +224,7 @@ impl SnapshotManager {
     /// checks that the newest checkpoint is readable, if there is one. The group's state machine
     /// must be closed.
     pub(super) fn finish(&self, group: GroupId) -> Result<(), ReplicaError> {
-        let Open { engine, raft_log, .. } = self.files().ok_or(ReplicaError::Stopping)?;
+        let SnapshotResources { engine, raft_log, .. } = self.files().ok_or(ReplicaError::Stopping)?;
         let finished =
             finish_install(&engine, raft_log.as_ref(), group).map_err(|error| self.end_if_fatal(error))?;
         if finished {
@@ -230,17 +237,17 @@ impl SnapshotManager {
 
     /// Starts to install a staged snapshot. The group's state machine must be closed. Apply gets
     /// the result. After an error the install mark stays, and the installation is retried.
-    pub(super) fn begin_install(self: &Arc<Self>, install: InstallSnapshot) {
+    pub(super) fn begin_install(self: &Arc<Self>, install: SnapshotInstallation) {
         self.spawn(move |snapshots| async move {
             let installed = snapshots.apply.while_syncing(|| snapshots.install(&install));
             snapshots.apply.push(ApplyInput::Installed(install, installed));
         });
     }
 
-    fn install(&self, install: &InstallSnapshot) -> Result<(), ReplicaError> {
+    fn install(&self, install: &SnapshotInstallation) -> Result<(), ReplicaError> {
         let group = install.group;
         let index = install.mark.index;
-        let Open { engine, raft_log, .. } = self.files().ok_or(ReplicaError::Stopping)?;
+        let SnapshotResources { engine, raft_log, .. } = self.files().ok_or(ReplicaError::Stopping)?;
         let before = logs_named(&engine, group);
         switch(&engine, raft_log.as_ref(), install, &before).map_err(|error| self.end_if_fatal(error))?;
         self.release_fetch(group);
@@ -256,7 +263,7 @@ impl SnapshotManager {
         F: Future<Output = ()> + Send + 'static,
     {
         let task = self.executor.start_blocking(work(Arc::clone(self)));
-        locked(&self.tasks).push(task);
+        self.tasks.lock().push(task);
     }
 
     /// Like `spawn`, and returns the result.
@@ -288,8 +295,8 @@ impl SnapshotManager {
 /// For the effects of the core. Nothing here blocks the raft thread.
 impl SnapshotManager {
     /// Starts to fetch a snapshot into staging. The raft thread gets the result.
-    pub(super) fn begin_fetch(self: &Arc<Self>, offer: FetchSnapshot) {
-        let mut fetches = locked(&self.fetches);
+    pub(super) fn begin_fetch(self: &Arc<Self>, offer: SnapshotFetch) {
+        let mut fetches = self.fetches.lock();
         let fetch = fetches.entry(offer.group).or_default();
         fetch.wanted = Some(offer);
         fetch.idle_since = None;
@@ -313,19 +320,19 @@ impl SnapshotManager {
 
 impl BulkSource for SnapshotManager {
     fn open(&self, peer: NodeId, request: Bytes) -> Result<Box<dyn BulkObject>, ServeError> {
-        let Open { engine, exports, .. } = self.files().ok_or(ReplicaError::Stopping)?;
+        let SnapshotResources { engine, exports, .. } = self.files().ok_or(ReplicaError::Stopping)?;
         let SnapshotRequest { group, digest, part } = SnapshotRequest::decode(&request)?;
         let bandwidth = Arc::clone(&self.bandwidth);
         let clock = Arc::clone(&self.clock);
         if let SnapshotPart::Copy { log, at } = part
             && let Some(copy) = engine.serve_copy(log, at)?
         {
-            return Ok(Box::new(Limited { object: Box::new(copy), group, bandwidth, clock }));
+            return Ok(Box::new(ThrottledObject { object: Box::new(copy), group, bandwidth, clock }));
         }
         if part == SnapshotPart::Newest {
             self.offer_newest(group, RaftIndex(digest))?;
         }
-        Ok(Box::new(Limited { object: exports.open(peer, request)?, group, bandwidth, clock }))
+        Ok(Box::new(ThrottledObject { object: exports.open(peer, request)?, group, bandwidth, clock }))
     }
 }
 
@@ -340,7 +347,7 @@ pub(super) fn logs_named(engine: &Engine, group: GroupId) -> Vec<LogId> {
 fn switch(
     engine: &Arc<Engine>,
     raft_log: &dyn RaftLog,
-    request: &InstallSnapshot,
+    request: &SnapshotInstallation,
     before: &[LogId],
 ) -> Result<Checkpoint, SnapshotError> {
     let is_full = |error: &SnapshotError| matches!(error, SnapshotError::RaftLog(RaftLogError::Full { .. }));
@@ -377,7 +384,7 @@ pub(super) fn finish_installs(
     let mut unfinished = false;
     for group in groups {
         match finish_install(engine, raft_log, *group) {
-            Ok(true) => notes.push(format!("group {group}: finished the installation of a snapshot")),
+            Ok(true) => notes.push(format!("raft group {group}: finished the installation of a snapshot")),
             Ok(false) => {}
             Err(error) => {
                 unfinished = true;
@@ -406,7 +413,7 @@ fn finish_install(
         remove_obsolete_again(engine, group);
         return Ok(repaired.is_some());
     };
-    let request = InstallSnapshot { group, mark, hard_state: log.hard_state };
+    let request = SnapshotInstallation { group, mark, hard_state: log.hard_state };
     switch(engine, raft_log, &request, &before).map(|_| true)
 }
 
@@ -421,16 +428,16 @@ impl SnapshotManager {
     fn export(self: &Arc<Self>, request: ExportRequest) {
         let ExportRequest { group, at_least } = request;
         // The core repeats its request every few seconds. Listing thousands of files takes longer.
-        if !locked(&self.exporting).insert(group) {
+        if !self.exporting.lock().insert(group) {
             return;
         }
 
         let offered = self.offer(group, at_least);
-        locked(&self.exporting).remove(&group);
+        self.exporting.lock().remove(&group);
         match offered {
-            Ok(true) => drop(locked(&self.wanted_exports).remove(&group)),
+            Ok(true) => drop(self.wanted_exports.lock().remove(&group)),
             Ok(false) => {
-                locked(&self.wanted_exports).insert(group, (at_least, None));
+                self.wanted_exports.lock().insert(group, (at_least, None));
                 self.apply.push(ApplyInput::CheckpointSoon(vec![group]));
             }
             Err(reason) => {
@@ -451,7 +458,7 @@ impl SnapshotManager {
 
     /// Called when a checkpoint of the group is durable. Exports it if an export waits for it.
     pub(in crate::runtime) fn checkpointed(self: &Arc<Self>, group: GroupId) {
-        let wanted = locked(&self.wanted_exports).remove(&group);
+        let wanted = self.wanted_exports.lock().remove(&group);
         if let Some((at_least, _)) = wanted {
             self.spawn(move |snapshots| async move { snapshots.export(ExportRequest { group, at_least }) });
         }
@@ -459,7 +466,7 @@ impl SnapshotManager {
 
     /// Repeats the requests for checkpoints, and drops those that have waited too long.
     fn remind(&self, now: Duration) {
-        let mut wanted = locked(&self.wanted_exports);
+        let mut wanted = self.wanted_exports.lock();
         wanted.retain(|_, (_, since)| now.saturating_sub(*since.get_or_insert(now)) < EXPORT_TIMEOUT);
         if !wanted.is_empty() {
             self.apply.push(ApplyInput::CheckpointSoon(wanted.keys().copied().collect()));
@@ -468,7 +475,7 @@ impl SnapshotManager {
 
     /// Exports the newest checkpoint. Returns false if it does not include the entry `at_least`.
     fn offer(&self, group: GroupId, at_least: RaftIndex) -> Result<bool, ReplicaError> {
-        let Some(Open { engine, exports, .. }) = self.files() else { return Ok(true) };
+        let Some(SnapshotResources { engine, exports, .. }) = self.files() else { return Ok(true) };
         let loaded = engine.load_checkpoint(group)?;
         let checkpoint = loaded.ok_or_else(|| unavailable(group, "there is no checkpoint"))?.newest;
         if checkpoint.applied.index < at_least {
@@ -517,7 +524,7 @@ impl SnapshotManager {
     /// Removes staged files that were not needed for a long time.
     fn sweep(self: &Arc<Self>, now: Duration) {
         let mut due = Vec::new();
-        for (group, fetch) in locked(&self.fetches).iter_mut() {
+        for (group, fetch) in self.fetches.lock().iter_mut() {
             if fetch.wanted.is_some() || fetch.pinned.is_some() {
                 fetch.idle_since = None;
             } else if now.saturating_sub(*fetch.idle_since.get_or_insert(now)) >= KEPT {
@@ -531,11 +538,11 @@ impl SnapshotManager {
     }
 
     async fn discard(&self, group: GroupId) {
-        let staging_lock = locked(&self.fetches).get(&group).map(|fetch| Arc::clone(&fetch.staging_lock));
+        let staging_lock = self.fetches.lock().get(&group).map(|fetch| Arc::clone(&fetch.staging_lock));
         let Some(staging_lock) = staging_lock else { return };
         // Locked until the files are removed, so that a new fetch waits.
         let _guard = staging_lock.lock().await;
-        let Some(Open { engine, raft_log, .. }) = self.files() else { return };
+        let Some(SnapshotResources { engine, raft_log, .. }) = self.files() else { return };
         if !staged_groups(engine.storage().as_ref(), engine.dir()).contains(&group) {
             return;
         }
@@ -549,7 +556,7 @@ impl SnapshotManager {
         };
 
         let is_idle = |fetch: &Fetch| fetch.wanted.is_none() && fetch.pinned.is_none();
-        if !unmarked || !locked(&self.fetches).get(&group).is_some_and(is_idle) {
+        if !unmarked || !self.fetches.lock().get(&group).is_some_and(is_idle) {
             return;
         }
 
@@ -565,23 +572,22 @@ impl SnapshotManager {
 // Fetches a snapshot into staging. Any connected node may send the files.
 impl SnapshotManager {
     /// Whether the snapshot with this metadata is still needed.
-    fn is_wanted(&self, offer: &FetchSnapshot) -> bool {
-        let fetches = locked(&self.fetches);
+    fn is_wanted(&self, offer: &SnapshotFetch) -> bool {
+        let fetches = self.fetches.lock();
         fetches.get(&offer.group).is_some_and(|fetch| fetch.wanted.as_ref() == Some(offer))
-            && locked(&self.open).is_some()
+            && self.open.lock().is_some()
     }
 
     /// Fetches a snapshot, unless newer metadata has arrived. The core gets the result.
-    async fn fetch_now(&self, offer: FetchSnapshot) {
-        let staging_lock =
-            locked(&self.fetches).get(&offer.group).map(|fetch| Arc::clone(&fetch.staging_lock));
+    async fn fetch_now(&self, offer: SnapshotFetch) {
+        let staging_lock = self.fetches.lock().get(&offer.group).map(|fetch| Arc::clone(&fetch.staging_lock));
         let Some(staging_lock) = staging_lock else { return };
         let _guard = staging_lock.lock().await;
         let result = match self.is_wanted(&offer) {
             true => self.fetch_with_reserve(offer).await,
             false => return,
         };
-        let FetchSnapshot { group, snapshot, digest, .. } = offer;
+        let SnapshotFetch { group, snapshot, digest, .. } = offer;
         let check = |staged| self.check_splits(group, digest).map(|()| staged);
         let staged = match result.and_then(|staged| staged.map(check).transpose()) {
             Ok(Some((staged, pin))) => {
@@ -589,15 +595,15 @@ impl SnapshotManager {
                 tracing::info!(%group, %snapshot, fetched_bytes, file_bytes, "staged a snapshot");
                 let reused = file_bytes.saturating_add(offer.manifest_bytes).saturating_sub(fetched_bytes);
                 self.metrics.snapshot_bytes_reused.inc_by(reused);
-                if let Some(fetch) = locked(&self.fetches).get_mut(&group) {
+                if let Some(fetch) = self.fetches.lock().get_mut(&group) {
                     fetch.pinned = Some(pin);
                 }
-                Staged::Ready
+                StagingOutcome::Ready
             }
             Ok(None) => return,
             Err(reason) => {
                 tracing::warn!(%group, %snapshot, "cannot fetch a snapshot: {reason}");
-                Staged::Failed
+                StagingOutcome::Failed
             }
         };
         self.inbox.push_input(Input::SnapshotStaged { group, snapshot, result: staged });
@@ -606,7 +612,7 @@ impl SnapshotManager {
     /// As [`Self::fetch_all`]. If a write finds the disk full, releases the disk reserve and continues.
     async fn fetch_with_reserve(
         &self,
-        offer: FetchSnapshot,
+        offer: SnapshotFetch,
     ) -> Result<Option<(StagedSnapshot, Pin)>, SnapshotError> {
         let release = || self.files().is_some_and(|open| open.engine.release_reserve());
         match self.fetch_all(offer, &Purpose::CatchUp).await {
@@ -617,7 +623,7 @@ impl SnapshotManager {
 
     /// Releases the fetch of the group. Its snapshot was installed, or is no longer needed.
     pub(in crate::runtime) fn release_fetch(&self, group: GroupId) {
-        if let Some(fetch) = locked(&self.fetches).get_mut(&group) {
+        if let Some(fetch) = self.fetches.lock().get_mut(&group) {
             fetch.pinned = None;
             fetch.wanted = None;
         }
@@ -625,20 +631,20 @@ impl SnapshotManager {
 
     /// Forgets that there was a fetch, and its lock. Only for a seeded defect.
     pub(in crate::runtime) fn forget_fetch(&self, group: GroupId) {
-        locked(&self.fetches).remove(&group);
+        self.fetches.lock().remove(&group);
     }
 
     /// Fetches until all files are staged, or in place and pinned. Returns `None` if the snapshot is no
     /// longer needed.
     async fn fetch_all(
         &self,
-        offer: FetchSnapshot,
+        offer: SnapshotFetch,
         purpose: &Purpose,
     ) -> Result<Option<(StagedSnapshot, Pin)>, SnapshotError> {
         // No checkpoint names the files of a former replica. The next checkpoint of any group may delete
         // them before they are pinned, and compaction may replace them. Then they are fetched.
         while let Some(staged) = self.fetch_files(offer, purpose).await? {
-            let Some(Open { engine, .. }) = self.files() else { break };
+            let Some(SnapshotResources { engine, .. }) = self.files() else { break };
             if let Some(pin) = engine.pin_existing(staged.reused.clone())
                 && are_in_place(&engine, &staged)?
             {
@@ -650,10 +656,10 @@ impl SnapshotManager {
 
     async fn fetch_files(
         &self,
-        offer: FetchSnapshot,
+        offer: SnapshotFetch,
         purpose: &Purpose,
     ) -> Result<Option<StagedSnapshot>, SnapshotError> {
-        let Some(Open { engine, transport: Some(transport), .. }) = self.files() else {
+        let Some(SnapshotResources { engine, transport: Some(transport), .. }) = self.files() else {
             return Ok(None);
         };
         let cluster = engine.identity().cluster;
@@ -675,7 +681,7 @@ impl SnapshotManager {
         let mut has_space = false;
         while self.is_wanted(&offer) {
             if !has_space && let Some(needed) = fetcher.missing_bytes() {
-                let Some(Open { engine, .. }) = self.files() else { break };
+                let Some(SnapshotResources { engine, .. }) = self.files() else { break };
                 space::find(&engine, &offer, purpose, needed)?;
                 has_space = true;
             }
@@ -688,8 +694,8 @@ impl SnapshotManager {
             let connected: Vec<_> = transport.connected().iter().map(|peer| peer.node).collect();
             fetcher.ask_also(&connected);
             match fetcher.next_step().map_err(|error| self.end_if_fatal(error))? {
-                Next::Staged(staged) => return Ok(Some(staged)),
-                Next::Ask { from, request, position, attempt } => {
+                FetchStep::Staged(staged) => return Ok(Some(staged)),
+                FetchStep::Ask { from, request, position, attempt } => {
                     self.executor.sleep(FETCH_PAUSE.saturating_mul(attempt)).await;
                     let how = self
                         .transfer(&mut fetcher, transport.as_ref(), &offer, from, request, position)
@@ -707,14 +713,14 @@ impl SnapshotManager {
         &self,
         fetcher: &mut Fetcher,
         transport: &dyn Network,
-        offer: &FetchSnapshot,
+        offer: &SnapshotFetch,
         from: NodeId,
         request: Bytes,
         position: u64,
-    ) -> Result<Ended, SnapshotError> {
+    ) -> Result<TransferEnd, SnapshotError> {
         let mut transfer = match transport.fetch(from, request, position).await {
             Ok(transfer) => transfer,
-            Err(error) => return Ok(Ended::Broken(error.to_string())),
+            Err(error) => return Ok(TransferEnd::Broken(error.to_string())),
         };
         while self.is_wanted(offer) {
             match transfer.next().await {
@@ -725,11 +731,11 @@ impl SnapshotManager {
                     self.transfers.arrived(offer.group, from, count);
                     self.transfers.advance(offer.group, fetcher.progress());
                 }
-                Ok(None) => return Ok(Ended::Complete),
-                Err(error) => return Ok(Ended::Broken(error.to_string())),
+                Ok(None) => return Ok(TransferEnd::Complete),
+                Err(error) => return Ok(TransferEnd::Broken(error.to_string())),
             }
         }
-        Ok(Ended::Broken("replaced by a newer snapshot, or this node is stopping".to_owned()))
+        Ok(TransferEnd::Broken("replaced by a newer snapshot, or this node is stopping".to_owned()))
     }
 }
 

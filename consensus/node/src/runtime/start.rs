@@ -1,24 +1,25 @@
-//! Starts a node from its data directory.
+//! Starts a node from its data directory. After a crash or damage, no replica may vote before its files were
+//! checked. So a start has three steps:
 //!
-//! 1. Identity (`directory`): formats a new directory if the configuration allows it. Otherwise
-//!    compares the directory with the configuration, and gives it a new incarnation if that is
-//!    necessary.
-//! 2. Engine, raft log (`raft_log`) and replicas (`recover`): writes the first checkpoints of a new
-//!    cluster, finishes interrupted snapshot installations, and finds each replica on the disk. If
-//!    an error prevents the start of a single replica, it is noted with its code and the next step,
-//!    and the other replicas start.
+//! 1. Identity (`directory`): formats a new directory if the configuration allows it. Otherwise compares the
+//!    directory with the configuration, and gives it a new incarnation (a new random id, which gives up its
+//!    old replicas) if that is necessary.
+//! 2. Engine, raft log (`raft_log`) and replicas (`recover`): writes the first checkpoints of a new cluster,
+//!    finishes interrupted snapshot installations, and finds each replica on the disk. If an error prevents
+//!    the start of a single replica, the error is noted with its code and the next step, and the other
+//!    replicas start.
 //! 3. Threads, transport, and the tasks that keep the node registered and its replicas as intended.
 //!
-//! No peer can reach the node before step 3. So no replica votes or acknowledges before its files
-//! were checked.
+//! No peer can reach the node before step 3. So until then no replica votes or acknowledges.
 //!
 //! Not here: whether the raft log continues a replica's checkpoint (`tidelog_consensus::core`).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use parking_lot::Mutex;
 use tidelog_consensus::core::{GroupStatus, LogRead, NodeCore};
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_consensus::transport::{
@@ -36,11 +37,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::archive_link::{ArchiveInUse, ArchiveLink};
 use super::cluster::cluster_time::ClusterTime;
-use super::cluster::cluster_time::memory::Memory;
-use super::cluster::member_state::{Confirmed, LastReadiness, LoadState, PeerViews};
-use super::cluster::membership::{Membership, State, directory};
-use super::cluster::meta_requests::Answers;
-use super::cluster::peers::{FromPeers, ToPeers};
+use super::cluster::cluster_time::memory::TimeMemory;
+use super::cluster::member_state::{LastConfirmation, LastReadiness, LoadState, PeerViews};
+use super::cluster::membership::{Membership, MembershipState, directory};
+use super::cluster::meta_requests::RequestHandler;
+use super::cluster::peers::{PeerReceiver, PeerSender};
 use super::cluster::recent_peers::RecentPeers;
 use super::cluster::register::Registration;
 use super::cluster::retirement;
@@ -48,25 +49,24 @@ use super::config::{NodeConfig, Start, StartError};
 use super::events::lookout::Lookout;
 use super::events::outbox::Outbox;
 use super::executor::watchdog::{Pace, Watchdog};
-use super::executor::{Ending, Executor, NodeThread};
+use super::executor::{Executor, NodeThread, ShutdownSignal};
 use super::full_disks::FullDisks;
-use super::handle::{NodeHandle, Running, Shared, Threads, WeakHandle};
+use super::handle::{HandleState, NodeHandle, Threads, ThreadsAndTasks, WeakHandle};
 use super::replicas::Replicas;
 use super::snapshots::{SnapshotManager, SnapshotWiring};
-use super::threads::apply_queue::ApplyBox;
+use super::threads::apply_queue::ApplyQueue;
 use super::threads::apply_thread::{ApplyLoop, ApplyState, ApplyThread};
 use super::threads::bundler::Bundler;
-use super::threads::checkpointer::{Checkpointer, CheckpointerInput, Measured};
+use super::threads::checkpointer::{Checkpointer, CheckpointerInput, DiskMeasurements};
 use super::threads::inbox::Inbox;
 use super::threads::log_reader::LogReader;
 use super::threads::pool::{POOL_THREAD, Pool};
-use super::threads::published::Published;
+use super::threads::published::PublishedState;
 use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
 use super::threads::writer::Writer;
-use super::threads::writer_queue::{ToWriter, WriterInputs};
+use super::threads::writer_queue::{WriterInputs, WriterSender};
 use crate::keys::KeyStore;
-use crate::mutex::locked;
 
 mod directory;
 mod raft_log;
@@ -74,24 +74,24 @@ mod recover;
 #[cfg(test)]
 mod tests;
 
-use recover::{Recovered, recover};
+use recover::{RecoveredNode, recover};
 
 /// Limit of reports of the apply thread that wait for the leader of the meta group.
 const REPORTS_MAX: usize = 256;
 
 /// The queues and the shared state that connect the threads.
 struct Wiring {
-    published: Arc<Published>,
+    published: Arc<PublishedState>,
     inbox: Arc<Inbox>,
     recent_peers: Arc<RecentPeers>,
     full_disks: Arc<FullDisks>,
     time: Arc<ClusterTime>,
     waiters: Arc<Waiters>,
-    apply: Arc<ApplyBox>,
-    writer: (ToWriter, WriterInputs),
+    apply: Arc<ApplyQueue>,
+    writer: (WriterSender, WriterInputs),
     checkpointer: (Sender<CheckpointerInput>, Receiver<CheckpointerInput>),
     log_reader: (Sender<LogRead>, Receiver<LogRead>),
-    ending: (Sender<Infallible>, Ending),
+    ending: (Sender<Infallible>, ShutdownSignal),
 }
 
 impl Wiring {
@@ -100,11 +100,11 @@ impl Wiring {
         absent: Vec<GroupStatus>,
         here: NodeId,
         config: &NodeConfig,
-        memory: Memory,
+        memory: TimeMemory,
     ) -> Self {
         let clock = &config.clock;
         let executor = &config.executor;
-        let published = Published::new(machines.catalogue(), absent);
+        let published = PublishedState::new(machines.catalogue(), absent);
         for (group, applied) in machines.all_applied() {
             published.set_applied(group, applied.index);
         }
@@ -116,8 +116,8 @@ impl Wiring {
             full_disks: Arc::new(FullDisks::new(here, Arc::clone(clock))),
             time: Arc::new(ClusterTime::new(Arc::clone(clock), memory)),
             waiters: Arc::new(Waiters::default()),
-            apply: Arc::new(ApplyBox::new()),
-            writer: ToWriter::new(),
+            apply: Arc::new(ApplyQueue::new()),
+            writer: WriterSender::new(),
             // Unbounded, because the core and apply limit what they request.
             checkpointer: unbounded(),
             log_reader: unbounded(),
@@ -128,13 +128,24 @@ impl Wiring {
 
 /// Recovers the data directory, and starts transport, threads and tasks. Blocks its thread.
 pub(crate) fn start(config: &NodeConfig, watchdog: Arc<Watchdog>) -> Result<NodeHandle, StartError> {
-    let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding } =
-        recover(config)?;
+    let RecoveredNode {
+        engine,
+        identity,
+        raft_log,
+        votes,
+        found,
+        machines,
+        core,
+        absent,
+        loss,
+        notes,
+        founding,
+    } = recover(config)?;
     config.fatal.writes_buffers_of(&engine);
 
     let is_unreadable = raft_log::is_unreadable(raft_log.as_ref());
     let retired = retirement::is_noted(&engine)?.into();
-    let memory = Memory::load(config.storage.as_ref(), &config.data_dir);
+    let memory = TimeMemory::load(config.storage.as_ref(), &config.data_dir);
     let keys = KeyStore::load(config);
     let wiring = Wiring::new(&machines, absent, identity.node, config, memory.clone());
 
@@ -159,7 +170,7 @@ pub(crate) fn start(config: &NodeConfig, watchdog: Arc<Watchdog>) -> Result<Node
     let (reports, reported) = mpsc::channel(REPORTS_MAX);
     let work = Work { engine, raft_log, votes, machines, core };
     let threads = start_threads(config, work, &wiring, reports, &snapshots, transport.clone())?;
-    let shared = Shared {
+    let shared = HandleState {
         identity,
         published: wiring.published,
         inbox: wiring.inbox,
@@ -191,7 +202,7 @@ pub(crate) fn start(config: &NodeConfig, watchdog: Arc<Watchdog>) -> Result<Node
         founding,
         reformat: watch::Sender::new(None),
         readiness: LastReadiness::default(),
-        confirmed: Confirmed::default(),
+        confirmed: LastConfirmation::default(),
         peer_views: PeerViews::default(),
         load: LoadState::new(config.tuning.free_bytes_min),
         broker: Mutex::default(),
@@ -203,8 +214,8 @@ pub(crate) fn start(config: &NodeConfig, watchdog: Arc<Watchdog>) -> Result<Node
     assert!(this.set(node.downgrade()).is_ok(), "the handle is set only once");
 
     let tasks = start_membership(&node, config, replicas, loss, reported);
-    let running = Running { threads, ending: wiring.ending.0, tasks };
-    *locked(&node.shared.running) = Some(running);
+    let running = ThreadsAndTasks { threads, ending: wiring.ending.0, tasks };
+    *node.shared.running.lock() = Some(running);
     start_tasks(&node, config, memory);
     if is_unreadable {
         let retries = raft_log::restart_when_readable(node.clone(), config.clone());
@@ -227,7 +238,7 @@ fn start_membership(
     let registration =
         Registration { node: node.clone(), replicas: Arc::clone(&replicas), record, loss, start };
     let transport = node.shared.transport.clone();
-    let state = State::new(config.tuning.leader_delay);
+    let state = MembershipState::new(config.tuning.leader_delay);
     let membership = Membership { node: node.clone(), replicas, transport, reports, state };
     let registration = node.watchdog().watch("registration", Pace::Regular, registration.run());
     let membership = node.watchdog().watch("membership", Pace::Regular, membership.run());
@@ -235,7 +246,7 @@ fn start_membership(
 }
 
 /// Starts the tasks that need only the handle.
-fn start_tasks(node: &NodeHandle, config: &NodeConfig, memory: Memory) {
+fn start_tasks(node: &NodeHandle, config: &NodeConfig, memory: TimeMemory) {
     node.spawn("balancing", Pace::Regular, node.clone().balance_regularly(config.tuning.balance));
     node.spawn("confirmation", Pace::Regular, node.clone().confirm_regularly());
     node.spawn("peer views", Pace::Regular, node.clone().exchange_views(config.tuning.tick));
@@ -277,7 +288,7 @@ impl Wiring {
             metrics: Arc::clone(&config.metrics),
             clock: Arc::clone(&config.clock),
             fatal: config.fatal.clone(),
-            measured: Measured::default(),
+            measured: DiskMeasurements::default(),
         }
     }
 
@@ -374,7 +385,7 @@ fn start_threads(
         apply: Arc::clone(&wiring.apply),
         checkpointer: wiring.checkpointer.0.clone(),
         log_reader: wiring.log_reader.0.clone(),
-        peers: Arc::new(ToPeers { transport, snapshots: Arc::clone(snapshots) }),
+        peers: Arc::new(PeerSender { transport, snapshots: Arc::clone(snapshots) }),
         waiters: Arc::clone(&wiring.waiters),
         published: Arc::clone(&wiring.published),
         metrics: Arc::clone(&config.metrics),
@@ -424,7 +435,7 @@ fn start_transport(
     this: &Arc<OnceLock<WeakHandle>>,
     snapshots: &Arc<SnapshotManager>,
 ) -> Result<Option<Arc<dyn Network>>, StartError> {
-    let events = Arc::new(FromPeers {
+    let events = Arc::new(PeerReceiver {
         inbox: Arc::clone(&wiring.inbox),
         metrics: Arc::clone(&config.metrics),
         recent_peers: Arc::clone(&wiring.recent_peers),
@@ -433,7 +444,7 @@ fn start_transport(
     });
 
     let bulk: Arc<dyn BulkSource> = Arc::<SnapshotManager>::clone(snapshots);
-    let asks = Arc::new(Answers { node: Arc::clone(this) });
+    let asks = Arc::new(RequestHandler { node: Arc::clone(this) });
     if let Some(connector) = &config.connector {
         return Ok(Some(connector.connect(identity, directory, Receivers { events, bulk, asks })));
     }

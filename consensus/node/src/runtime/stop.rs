@@ -1,13 +1,14 @@
-//! Leadership transfers, and the end of a node.
+//! Stops a node so that clients need not wait for an election, and so that the next start is fast. This file
+//! also has the leadership transfers.
 //!
 //! [`NodeHandle::stop`] has these steps:
-//! 1. Send the last events, and transfer leadership. The node still takes proposals meanwhile. When it refuses them, its
-//!    clients can already learn the new leader.
+//! 1. Send the last events, and transfer leadership. The node still takes proposals meanwhile. When it
+//!    refuses proposals, its clients can already learn the new leader.
 //! 2. Take the last checkpoints, so that the next start is fast.
 //! 3. Join the threads, in the order in which work passes through them.
 //!
-//! Every wait for other nodes has a time limit. [`NodeHandle::abandon`] does only step 3, and
-//! leaves the same state as a killed process.
+//! Every wait for other nodes has a time limit. [`NodeHandle::abandon`] does only step 3, and leaves the same
+//! state as a killed process.
 //!
 //! Not here: what a handle does while the node runs (`super::handle`).
 
@@ -19,10 +20,9 @@ use tidelog_consensus::core::{GroupStatus, Input, ProposeError, Role};
 use tidelog_wire::ids::{GroupId, NodeId, Term};
 use tokio::sync::oneshot;
 
-use super::handle::{NodeHandle, Running};
+use super::handle::{NodeHandle, ThreadsAndTasks};
 use super::threads::apply_queue::ApplyInput;
 use super::threads::published::Statuses;
-use crate::mutex::locked;
 
 /// How long a stop waits for other nodes to take over leadership.
 const HAND_OVER: Duration = Duration::from_secs(2);
@@ -176,8 +176,8 @@ impl NodeHandle {
             transport.stop().await;
         }
 
-        let running = locked(&self.shared.running).take();
-        let Some(Running { threads, ending, tasks }) = running else { return };
+        let running = self.shared.running.lock().take();
+        let Some(ThreadsAndTasks { threads, ending, tasks }) = running else { return };
         let shared = Arc::clone(&self.shared);
         // This continues if the caller stops waiting. Otherwise some threads would keep running.
         let joined = self.shared.executor.start_blocking(async move {

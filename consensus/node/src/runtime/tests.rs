@@ -12,8 +12,8 @@ use crossbeam_channel::{Sender, bounded, unbounded};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 use tidelog_consensus::core::{
-    CheckpointFacts, CoreConfig, CoreLimits, ExportRequest, FetchSnapshot, GroupStatus, Input, Lane, Members,
-    NodeCore, ReplicaStart, Role, Ticks,
+    CheckpointFacts, CoreConfig, CoreLimits, ExportRequest, GroupStatus, Input, Lane, Members, NodeCore,
+    ReplicaStart, Role, SnapshotFetch, Ticks,
 };
 use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, RaftLogError, SimLog, SimLogOptions};
 use tidelog_consensus::votes::Votes;
@@ -26,18 +26,18 @@ use tidelog_state::machine::LogReaders;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, RaftIndex, ReplicaId, Term, TimestampMs};
 
 use super::executor::run;
-use super::fatal::Fatal;
+use super::fatal::FatalHook;
 use super::one_node::executor;
-use super::threads::apply_queue::{ApplyBox, ApplyInput};
+use super::threads::apply_queue::{ApplyInput, ApplyQueue};
 use super::threads::bundler::Bundler;
 use super::threads::deferred::Peers;
 use super::threads::inbox::Inbox;
 use super::threads::log_reader::LogReader;
-use super::threads::published::Published;
+use super::threads::published::PublishedState;
 use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
 use super::threads::writer::Writer;
-use super::threads::writer_queue::ToWriter;
+use super::threads::writer_queue::WriterSender;
 use crate::metrics::NodeMetrics;
 
 const GROUP: GroupId = GroupId(1);
@@ -159,7 +159,7 @@ impl Peers for Wire {
         inbox.push_input(input);
     }
 
-    fn fetch(&self, _fetch: FetchSnapshot) {}
+    fn fetch(&self, _fetch: SnapshotFetch) {}
 
     fn abandon(&self, _group: GroupId) {}
 
@@ -169,9 +169,9 @@ impl Peers for Wire {
 struct TestNode {
     log: Arc<SlowLog>,
     inbox: Arc<Inbox>,
-    apply: Arc<ApplyBox>,
+    apply: Arc<ApplyQueue>,
     ending: Sender<Infallible>,
-    published: Arc<Published>,
+    published: Arc<PublishedState>,
     ended: Arc<Mutex<Vec<String>>>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -194,10 +194,10 @@ impl TestNode {
 
         let (votes, _) = Votes::open(storage.as_ref(), "/data".as_ref()).unwrap();
         let catalogue = Arc::new(Catalogue::genesis(&[GROUP], &[0, 1, 2].map(NodeId)));
-        let published = Arc::new(Published::new(catalogue, Vec::new()));
+        let published = Arc::new(PublishedState::new(catalogue, Vec::new()));
         let inbox = Arc::new(Inbox::new(executor()));
-        let (writer, inputs) = ToWriter::new();
-        let apply = Arc::new(ApplyBox::new());
+        let (writer, inputs) = WriterSender::new();
+        let apply = Arc::new(ApplyQueue::new());
         let (log_reader, reads) = unbounded();
         let (end, ending) = bounded(0);
         let metrics = Arc::new(NodeMetrics::default());
@@ -211,7 +211,7 @@ impl TestNode {
             votes,
             raft: Arc::clone(&inbox),
             metrics: Arc::clone(&metrics),
-            fatal: Fatal::new(move |message| says.lock().unwrap().push(message.to_owned())),
+            fatal: FatalHook::new(move |message| says.lock().unwrap().push(message.to_owned())),
             refused: None,
             segments: None,
             delayed: None,
@@ -285,7 +285,7 @@ fn core(number: u64, raft_log: &Arc<dyn RaftLog>) -> NodeCore {
 }
 
 /// Reports all committed entries as applied, without applying them.
-fn apply_nothing(queue: &ApplyBox, raft: &Arc<Inbox>) {
+fn apply_nothing(queue: &ApplyQueue, raft: &Arc<Inbox>) {
     while !queue.has_ended() {
         queue.wait(TIMEOUT);
         for input in queue.taken() {

@@ -1,5 +1,5 @@
-//! The threads of a node, and the queues between them. The picture is in the comment of the runtime
-//! (`super`).
+//! The threads of a node, and the queues between them. Separate threads keep a slow disk from delaying the
+//! raft core. The comment of the runtime (`super`) has a picture.
 //!
 //! | file | content |
 //! |---|---|
@@ -7,13 +7,13 @@
 //! | `bundler` | small appends that wait together share an entry |
 //! | `writer_queue`, `writer` | write the raft log and the votes |
 //! | `apply_queue`, `apply_thread` | apply committed entries to logs and catalogue |
-//! | `pool` | the threads with which apply works on several groups at once |
+//! | `pool` | the threads with which apply works on several raft groups at once |
 //! | `checkpoint_pace`, `checkpointer` | when a group takes a checkpoint; writing it |
 //! | `log_reader` | reads old entries for lagging followers |
 //! | `combining_queue`, `locks` | a queue whose producers do the work themselves |
 //! | `waiters` | callers that wait for the result of a proposal |
 //! | `published` | publishes what the threads know |
-//! | `retries` | the failures of apply that a restarted replica has not overcome yet |
+//! | `retries` | errors of apply that stay in the health report until the restarted replica has got past them |
 
 pub(super) mod apply_queue;
 pub(super) mod apply_thread;

@@ -1,4 +1,8 @@
-//! The recovery of a replica whose raft log is lost. It depends on the other voters of its group.
+//! Decides what an unsafe recovery does with a replica whose raft log is lost. The replica continues alone
+//! only if no other voter of its raft group survives, because a surviving voter may have later entries.
+//!
+//! In two cases this node refuses to decide: if the meta group has a voter on another node, and if an
+//! unfinished change of members needs this node.
 
 use tidelog_engine::replica::Members;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};

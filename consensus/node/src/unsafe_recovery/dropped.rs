@@ -1,11 +1,14 @@
-//! The records that a stopped node has dropped to make space for a snapshot.
+//! A node with a full disk may drop obsolete records to make space for a snapshot. If the node stops before
+//! the snapshot is installed, an unsafe recovery finds these records missing.
 //!
-//! In the files they look like damage. Only the record in staging shows that the group had removed them before.
+//! In the files, the dropped records look like damage. Only a note in the staging directory, where the
+//! snapshot was being received, shows that the raft group had removed them before.
 //!
-//! A recovery names the trims that the node has missed, and leaves them to the operator. The record does not tell a trim from
-//! local retention. After that, the archive has the only copy of these records, and a trim would delete it.
+//! A recovery names the trims (removals of a log's oldest records) that the node has missed, and the operator
+//! decides whether to run them. The note does not distinguish a trim from local retention. After local
+//! retention, the archive has the only copy of these records, and a trim would delete that copy.
 //!
-//! Not here: how a node drops them (`tidelog_consensus::snapshot`).
+//! Not here: how a node drops the records (`tidelog_consensus::snapshot`).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{LogId, Offset};
 
-use super::state::State;
+use super::state::RecoveryState;
 
 /// A trim that removes dropped records from a recovered log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,8 +43,8 @@ pub fn take_dropped(storage: &Arc<dyn Storage>, target: &Target, damage: &mut Ve
     damage.extract_if(.., is_dropped).collect()
 }
 
-/// The trims for the groups that continue here alone. Call it before [`State::write`], which removes the record.
-pub(super) fn trims(engine: &Engine, state: &State) -> Vec<Trim> {
+/// The trims for the groups that continue here alone. Call it before [`RecoveryState::write`], which removes the record.
+pub(super) fn trims(engine: &Engine, state: &RecoveryState) -> Vec<Trim> {
     let ends = obsolete_ends(engine.storage(), engine.dir());
     if ends.is_empty() {
         return Vec::new();

@@ -1,27 +1,28 @@
-//! Recovery of a group that lost a majority of its voters: which log continues, and whether it is
-//! complete. Pure rules.
+//! After a raft group has lost a majority of its voters, an operator must know which surviving raft log
+//! should continue, and whether that log has all acknowledged records. These pure rules answer both.
 //!
-//! **Which log.** The highest (last term, last index) wins, as in an election. This log has every
-//! committed entry that the others have.
+//! **Which log.** The highest (last term, last index) wins, as in an election (section 5.4.1 of the Raft
+//! paper, <https://raft.github.io/raft.pdf>). This log has every committed entry that the other logs have.
 //!
-//! **Halted replicas count too.** One that has lost state has no vote, but its checkpoint and its segments have
-//! committed entries (`super::remains`). They win against every log that lacks them. Such a replica proves nothing
-//! about entries that it does not have. Its segments have no cursors, and may have gaps. So an intact log wins
-//! if it ends at the same entry. If it ends earlier, each may have records that the other lacks
-//! ([`Judgement::fills_gaps`]). Frames that were written ahead may be uncommitted. They lose against a committed
-//! entry of a later term. Against an uncommitted one, nothing shows which is right, and the frames win.
+//! **Replicas that no longer run count too.** A replica that has lost votes or entries must not vote, but its
+//! checkpoint and its segments have committed entries (`super::remains`). These entries win against every log
+//! that lacks them. Such a replica proves nothing about entries that it does not have. Its segments have no
+//! cursors, and may have gaps. So an intact log wins if it ends at the same entry. If the intact log ends
+//! earlier, each replica may have records that the other lacks ([`Judgement::fills_gaps`]). Large batches are
+//! written to their segments before their commit, so the last frames (stored batches) may be uncommitted.
+//! Such frames lose against a committed entry of a later term. Against an uncommitted entry, nothing shows
+//! which is right, and the frames win.
 //!
-//! **Whether it is complete.** A record is acknowledged once a majority of the voters has persisted
-//! it. Suppose that at most half of the voters were not examined. Then every possible majority has
-//! an examined voter, so every acknowledged record is in an examined log, and the winning log has
-//! all of them. Only an even number of voters can lose its majority in this way: one of two, or two
-//! of four. If two of three voters are lost, they may have acknowledged a record that the third one
-//! never got, and nothing can show this.
+//! **Whether it is complete.** A record is acknowledged once a majority of the voters has persisted it.
+//! Suppose that at most half of the voters were not examined. Then every possible majority has an examined
+//! voter, so every acknowledged record is in an examined log, and the winning log has all of them. Only an
+//! even number of voters can lose its majority in this way: one of two, or two of four. If two of three
+//! voters are lost, they may have acknowledged a record that the third voter never got, and nothing can show
+//! this.
 //!
-//! **Which voters.** Member changes at the end of the log may or may not be committed. So the rule
-//! must hold for the last configuration that is known to be committed and for every later one. If
-//! it does, no missing change was committed, because its own majority would have included an
-//! examined log.
+//! **Which voters.** Member changes at the end of the log may or may not be committed. So the rule must hold
+//! for the last configuration that is known to be committed and for every later configuration. If the rule
+//! holds, no missing change was committed, because its own majority would have included an examined log.
 //!
 //! Not here: reading the logs (`super::majority`), and asking running nodes (the command).
 
@@ -65,7 +66,7 @@ pub enum Condition {
 
 /// A group that lost its majority, as stored on the node that is to continue it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remaining {
+pub struct SurvivingReplica {
     /// The group.
     pub group: GroupId,
     /// The replica on this node.
@@ -93,14 +94,14 @@ pub struct Judgement {
     pub committed: RaftIndex,
     /// A replica with a longer log. The group must continue there instead.
     pub longer: Option<ReplicaEvidence>,
-    /// A replica whose log is not longer, but reaches beyond [`Remaining::gapless`]. It may have records that
+    /// A replica whose log is not longer, but reaches beyond [`SurvivingReplica::gapless`]. It may have records that
     /// this node lacks.
     pub fills_gaps: Option<ReplicaEvidence>,
     /// Whether this node has every acknowledged record of the group.
     pub is_complete: bool,
 }
 
-impl Remaining {
+impl SurvivingReplica {
     /// Compares this log with those of the other surviving replicas. `evidence` may include other
     /// groups.
     #[must_use]
@@ -200,11 +201,11 @@ mod tests {
     }
 
     /// Replica 1 survives, with all entries up to entry 100 of term 5.
-    fn left_of(configurations: Vec<Members>) -> Remaining {
+    fn left_of(configurations: Vec<Members>) -> SurvivingReplica {
         let replica = ReplicaId(1);
         let last = entry(5, 100);
         let committed = RaftIndex(90);
-        Remaining {
+        SurvivingReplica {
             group: GROUP,
             replica,
             last,
@@ -230,10 +231,10 @@ mod tests {
         let last = entry(4, 110);
         let committed = RaftIndex(110);
         let stale = ReplicaEvidence { committed, condition: Condition::Lost, ..evidence_of(2, last) };
-        let judged = Remaining { applied: entry(5, 90), ..left_of(vec![voters(5)]) }.judge(&[stale]);
+        let judged = SurvivingReplica { applied: entry(5, 90), ..left_of(vec![voters(5)]) }.judge(&[stale]);
         assert_eq!((judged.longer, judged.committed), (None, RaftIndex(90)));
 
-        let on_stale = Remaining { last, is_whole: false, ..left_of(vec![voters(5)]) };
+        let on_stale = SurvivingReplica { last, is_whole: false, ..left_of(vec![voters(5)]) };
         let intact = evidence_of(2, entry(5, 95));
         assert_eq!(on_stale.judge(&[intact]).longer, Some(intact));
     }
@@ -251,7 +252,7 @@ mod tests {
         assert!(!is_complete(2, &[9]) || is_complete(2, &[]), "a learner does not help");
         assert!(!is_complete(3, &[9]));
 
-        let damaged = Remaining { is_whole: false, ..left_of(vec![voters(2)]) };
+        let damaged = SurvivingReplica { is_whole: false, ..left_of(vec![voters(2)]) };
         assert!(!damaged.judge(&[]).is_complete);
     }
 
@@ -286,7 +287,7 @@ mod tests {
         assert!(!judge(entry(5, 100)).is_complete, "it may have acknowledged more than it has");
 
         // The operator is not sent back from there.
-        let there = Remaining { last: entry(4, 101), is_whole: false, ..left_of(vec![voters(4)]) };
+        let there = SurvivingReplica { last: entry(4, 101), is_whole: false, ..left_of(vec![voters(4)]) };
         assert_eq!(there.judge(&[evidence_of(2, entry(5, 100))]).longer, None);
         assert!(there.judge(&[evidence_of(2, entry(5, 102))]).longer.is_some());
     }
@@ -299,8 +300,8 @@ mod tests {
     }
 
     /// Entry 50 is damaged here, and the segments have a frame of entry 100.
-    fn damaged_at_50() -> Remaining {
-        Remaining { gapless: RaftIndex(49), is_whole: false, ..left_of(vec![voters(3)]) }
+    fn damaged_at_50() -> SurvivingReplica {
+        SurvivingReplica { gapless: RaftIndex(49), is_whole: false, ..left_of(vec![voters(3)]) }
     }
 
     /// The group continued on the halted replica, without the commits, cursors and trims that the intact one had.
@@ -311,7 +312,7 @@ mod tests {
         assert_eq!(damaged_at_50().judge(&[intact]).longer, Some(intact));
         assert_eq!(left_of(vec![voters(3)]).judge(&[halted]).longer, None, "nobody is sent back from there");
         assert_eq!(damaged_at_50().judge(&[halted]).longer, None, "either halted replica may continue");
-        let without_gaps = Remaining { gapless: RaftIndex(100), ..damaged_at_50() };
+        let without_gaps = SurvivingReplica { gapless: RaftIndex(100), ..damaged_at_50() };
         assert_eq!(without_gaps.judge(&[intact]).longer, None);
     }
 

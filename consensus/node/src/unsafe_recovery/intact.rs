@@ -1,16 +1,15 @@
-//! Intact groups on a node where other groups lost data. They lose nothing.
+//! An unsafe recovery replaces the raft log that all raft groups of a node share. Groups whose part of that
+//! log is intact must lose nothing by that replacement.
 //!
-//! The only voter of a group commits everything that it has synced. So all entries in an intact
-//! raft log are applied, as at a start, and a checkpoint is taken. The group continues from there
-//! like the others. This is refused if an entry shows that a replica on another node has become a
-//! voter.
+//! The only voter of a group commits everything that it has synced. So all entries in an intact raft log are
+//! applied, as at a start, and a checkpoint is taken. The group continues from there like the other groups.
+//! This is refused if an entry shows that a replica on another node has become a voter.
 //!
-//! In a group with other voters, only known committed entries are applied. The other voters have the
-//! rest.
+//! In a group with other voters, only known committed entries are applied. The other voters have the rest.
 //!
 //! Each group is checked by the rules of a start (`tidelog_consensus::core`). If a checkpoint names a replica
-//! that the raft log does not have, the raft log is not the newest one of this node, and no group
-//! is intact. The exception is the child of a split that has not started.
+//! that the raft log does not have, the raft log is not the newest raft log of this node, and no group is
+//! intact. The exception is a new group that a split has created, and whose replica has not started yet.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +17,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::EntryType;
 use tidelog_consensus::core::{
-    ApplyTask, CheckpointFacts, Committed, Members, lets_another_count, members_after, vouch,
+    ApplyTask, CheckpointFacts, CommittedEntry, Members, lets_another_count, members_after, vouch,
 };
 use tidelog_consensus::raft_log::{GroupLog, RaftLog, RaftLogError, Span, protect_references};
 use tidelog_consensus::votes::Vote;
@@ -28,7 +27,7 @@ use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::RecoverError;
 use super::splits::is_unstarted;
-use crate::runtime::Held;
+use crate::runtime::StoredGroup;
 
 /// Maximum size of entries applied in one step, in bytes.
 const BYTES_AT_ONCE: u64 = 16 << 20;
@@ -91,7 +90,7 @@ pub(super) fn groups(
         }
 
         let Some(replica) = raft_log.replica(group)? else { continue };
-        let held = Held::load(engine, raft_log, votes.get(&group), group, replica);
+        let held = StoredGroup::load(engine, raft_log, votes.get(&group), group, replica);
         let Some(held) = unless_damaged(held)? else { continue };
         held.log.check_readable_after(covered(engine, group))?;
 
@@ -194,7 +193,7 @@ pub(super) fn continues(
     };
     let members = Members::of_voters(vec![(replica, node)]);
     let checkpoint = Some(CheckpointFacts { applied: newest, last_durable: newest, members });
-    Ok(vouch(&Held { log, checkpoint, vote }.start_of(group, replica)).is_ok())
+    Ok(vouch(&StoredGroup { log, checkpoint, vote }.start_of(group, replica)).is_ok())
 }
 
 /// Returns `None` for damaged data, because another attempt would read the same.
@@ -297,7 +296,7 @@ pub(super) fn apply(
             let index = RaftIndex(entry.index);
             let term = Term(entry.term);
             let members = is_change.then(|| members.clone());
-            task.entries.push(Committed { index, term, token: None, members, entry });
+            task.entries.push(CommittedEntry { index, term, token: None, members, entry });
         }
 
         if task.entries.is_empty() {

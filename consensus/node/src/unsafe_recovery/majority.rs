@@ -1,31 +1,32 @@
-//! Recovery of a group that lost a majority of its voters permanently. The replica on this node continues
-//! as the only voter.
+//! A raft group that has permanently lost a majority of its voters can never elect a leader again. This
+//! unsafe recovery lets the replica on this node continue as the only voter.
 //!
-//! An operator decides this, because no node can know that the others never return. All entries of
-//! the log are kept, including those that are not known to be committed, because they may have been
-//! acknowledged.
+//! An operator decides this, because no node can know that the other voters never return. If the raft log
+//! here is intact, all its entries are kept, including entries that are not known to be committed, because
+//! they may have been acknowledged.
 //!
-//! 1. **Which groups**: those without a majority in every configuration that may be committed
-//!    (`evidence`). A voter is lost if the operator names its node, if the catalogue has retired its
-//!    data directory, or if it is halted because it has lost state. One with damaged entries counts as lost too,
-//!    unless their repair could give the other nodes a majority. The group would then continue twice.
+//! 1. **Which groups**: the groups without a majority in every configuration that may be committed
+//!    (`evidence`). A voter is lost if the operator names its node, if the cluster has retired (removed or
+//!    replaced) its data directory, or if it no longer runs because it has lost votes or entries. A voter
+//!    with damaged entries counts as lost too, unless its repair could give the other nodes a majority. The
+//!    group would then continue twice.
 //! 2. All entries in their raft logs are applied, and a checkpoint is taken. If the replica here has lost
 //!    state, it keeps what its files still have (`remains`).
-//! 3. If the meta group is one of them, the catalogue removes the lost nodes, and their data
-//!    directories can never rejoin. Every recovered group gets a replica with a new id, so that no
-//!    message of an old voter reaches it. All id counters are raised, because the lost nodes may
-//!    have used higher values. If the meta group continues elsewhere, it must have retired the lost
-//!    directories before. Then no other replica has a vote, and the replica keeps its id. If its
-//!    replacement is pending, its first report after the next start cancels that.
+//! 3. If the meta group (the raft group that replicates the cluster's metadata) is one of these groups, that
+//!    metadata, the catalogue, removes the lost nodes, and their data directories can never rejoin. Every
+//!    recovered group gets a replica with a new id, so that no message of an old voter reaches it. All id
+//!    counters are raised, because the lost nodes may have used higher values. If the meta group continues
+//!    elsewhere, it must have retired the lost directories before. Then no other replica has a vote, and the
+//!    replica keeps its id. If its replacement is pending, its first report after the next start cancels
+//!    that.
 //! 4. The raft log names the replicas, as the last step. Until then, the recovery can be repeated.
 //!
-//! If the meta group continues elsewhere, the catalogue here may lack the newest groups and logs of this node. The
-//! recovery then reads that of another stopped node, or is refused.
+//! If the meta group continues elsewhere, the catalogue here may lack the newest groups and logs of this
+//! node. The recovery then reads the catalogue of another stopped node, or is refused.
 //!
-//! Groups that still have a majority do not change, because this node's replica may be part of it.
+//! Groups that still have a majority do not change, because this node's replica may be part of that majority.
 //!
-//! Not here: whether the log is complete (`evidence`), and a single node that lost its raft log
-//! (`super`).
+//! Not here: whether the log is complete (`evidence`), and a single node that lost its raft log (`super`).
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +37,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::{EntryType, HardState};
 use tidelog_consensus::core::members_after;
-use tidelog_consensus::raft_log::{GroupWrite, RaftLog, RaftLogError, Resolved};
+use tidelog_consensus::raft_log::{GroupWrite, RaftLog, RaftLogError, ResolvingLog};
 use tidelog_consensus::votes::{Vote, Votes};
 use tidelog_engine::replica::{Checkpoint, Engine, Members};
 use tidelog_engine::storage::Storage;
@@ -47,13 +48,13 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, TimestampM
 
 use super::action::Action;
 use super::dropped::{Trim, trims};
-use super::evidence::{Condition, Remaining, ReplicaEvidence, has_majority};
+use super::evidence::{Condition, ReplicaEvidence, SurvivingReplica, has_majority};
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::splits::{has_run_elsewhere, placed_replica};
-use super::state::State;
+use super::state::RecoveryState;
 use super::{RecoverError, Remains, gather, open_engine, open_raft_log, unreported};
 use crate::entry_repair::DamagedLog;
-use crate::runtime::Held;
+use crate::runtime::StoredGroup;
 
 /// Maximum size of entries read in one step, in bytes.
 const BYTES_AT_ONCE: u64 = 16 << 20;
@@ -66,14 +67,14 @@ const WHY_COPIED: &str = "`tidelog cluster recover` discarded entries of this ra
 
 /// The state of the surviving node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Left {
+pub struct SurvivingNode {
     /// The node.
     pub node: NodeId,
     /// Other cluster members that are neither lost nor removed. Each may have entries that this
     /// node lacks.
     pub others: Vec<NodeId>,
     /// The groups that lost their majority and have a replica here, the meta group first.
-    pub groups: Vec<Remaining>,
+    pub groups: Vec<SurvivingReplica>,
     /// Groups that lost their majority and have no replica here, with the nodes that still have
     /// one.
     pub elsewhere: BTreeMap<GroupId, Vec<NodeId>>,
@@ -101,7 +102,7 @@ pub fn replica_evidence(
     dir: &Path,
     now: TimestampMs,
 ) -> Result<Vec<ReplicaEvidence>, RecoverError> {
-    let opened = Opened::new(storage, dir, now)?;
+    let opened = OpenDirectory::new(storage, dir, now)?;
     let node = opened.state.node;
     let mut groups: BTreeSet<GroupId> = opened.engine.groups_with_checkpoints()?.into_iter().collect();
     groups.extend(opened.raft_log().map(RaftLog::groups).unwrap_or_default());
@@ -140,8 +141,8 @@ pub fn examine(
     lost: &BTreeSet<NodeId>,
     evidence: &[ReplicaEvidence],
     stopped: &[PathBuf],
-) -> Result<Left, RecoverError> {
-    Opened::new(storage, dir, now)?.examine(storage, now, lost, evidence, stopped)
+) -> Result<SurvivingNode, RecoverError> {
+    OpenDirectory::new(storage, dir, now)?.examine(storage, now, lost, evidence, stopped)
 }
 
 /// Makes the groups continue on this node, except those of which another node has more according to
@@ -156,8 +157,8 @@ pub fn accept(
     lost: &BTreeSet<NodeId>,
     evidence: &[ReplicaEvidence],
     stopped: &[PathBuf],
-) -> Result<Left, RecoverError> {
-    let mut opened = Opened::new(storage, dir, now)?;
+) -> Result<SurvivingNode, RecoverError> {
+    let mut opened = OpenDirectory::new(storage, dir, now)?;
     let mut left = opened.examine(storage, now, lost, evidence, stopped)?;
     let continuing: Vec<_> =
         left.groups.iter().filter(|group| group.judge(evidence).longer.is_none()).collect();
@@ -165,7 +166,7 @@ pub fn accept(
         continuing.iter().map(|left| (left.group, left.replica)).collect();
     let continues = |group: GroupId| named.contains_key(&group);
     let forgotten = opened.forgotten()?;
-    let Opened { engine, raft_log, votes, intact, state: examined } = opened;
+    let OpenDirectory { engine, raft_log, votes, intact, state: examined } = opened;
 
     if !named.is_empty() {
         let groups = named.keys().copied().collect();
@@ -185,7 +186,7 @@ pub fn accept(
         intact::keep(&engine, raft_log, &all)?;
     }
 
-    let mut state = State::read_with(&engine, &votes, |_, _, _| Some(Action::Unchanged))?;
+    let mut state = RecoveryState::read_with(&engine, &votes, |_, _, _| Some(Action::Unchanged))?;
     if !continues(GroupId::META) {
         // It may be that of another node. It is not written here.
         state.set_catalogue(examined.catalogue.clone());
@@ -238,7 +239,7 @@ pub fn accept(
 /// uncommitted. Adds their logs to `unknown`, unless another node has them.
 fn settle_children(
     engine: &Engine,
-    state: &mut State,
+    state: &mut RecoveryState,
     evidence: &[ReplicaEvidence],
     unknown: &mut Vec<LogId>,
 ) -> Result<(), RecoverError> {
@@ -283,7 +284,7 @@ fn renew_raft_log(
     storage: &Arc<dyn Storage>,
     engine: &Engine,
     forgotten: &BTreeMap<GroupId, ReplicaId>,
-) -> Result<Resolved, RecoverError> {
+) -> Result<ResolvingLog, RecoverError> {
     let raft_log = open_raft_log(storage, engine)?;
     // No checkpoint fits this: the first one lacks entry 2, and all others have a term.
     let hard_state = Some(HardState { commit: 2, ..HardState::default() });
@@ -298,22 +299,22 @@ fn renew_raft_log(
 }
 
 /// An open data directory.
-struct Opened {
+struct OpenDirectory {
     engine: Arc<Engine>,
     /// `None` if it is damaged as a whole.
-    raft_log: Option<Resolved>,
+    raft_log: Option<ResolvingLog>,
     votes: BTreeMap<GroupId, Vote>,
     intact: Vec<IntactGroup>,
-    state: State,
+    state: RecoveryState,
 }
 
-impl Opened {
+impl OpenDirectory {
     fn new(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> Result<Self, RecoverError> {
         let engine = open_engine(storage, dir, now)?;
         let (_, found) = Votes::open(storage.as_ref(), dir)?;
         let votes = found.votes;
         let raft_log = unless_damaged(open_raft_log(storage, &engine))?;
-        let read = || State::read_with(&engine, &votes, |_, _, _| Some(Action::Unchanged));
+        let read = || RecoveryState::read_with(&engine, &votes, |_, _, _| Some(Action::Unchanged));
         let mut intact = Vec::new();
 
         if let Some(raft_log) = &raft_log {
@@ -341,7 +342,7 @@ impl Opened {
     /// Whether a replica that is not intact may run again.
     fn condition(&self, group: GroupId, replica: ReplicaId) -> Result<Condition, RaftLogError> {
         let Some(raft_log) = self.raft_log() else { return Ok(Condition::Lost) };
-        let held = Held::load(&self.engine, raft_log, self.votes.get(&group), group, replica);
+        let held = StoredGroup::load(&self.engine, raft_log, self.votes.get(&group), group, replica);
         let Some(held) = unless_damaged(held)? else { return Ok(Condition::Lost) };
         held.log.check_readable_after(intact::covered(&self.engine, group))?;
 
@@ -365,7 +366,7 @@ impl Opened {
 
     /// All replicas of this node, if the raft log does not name all of them. Otherwise none.
     fn forgotten(&self) -> Result<BTreeMap<GroupId, ReplicaId>, RaftLogError> {
-        let State { node, catalogue, checkpoints, .. } = &self.state;
+        let RecoveryState { node, catalogue, checkpoints, .. } = &self.state;
         let mut replicas = BTreeMap::new();
         if self
             .raft_log()
@@ -389,13 +390,14 @@ impl Opened {
         lost: &BTreeSet<NodeId>,
         evidence: &[ReplicaEvidence],
         stopped: &[PathBuf],
-    ) -> Result<Left, RecoverError> {
+    ) -> Result<SurvivingNode, RecoverError> {
         let left = self.left(lost, evidence)?;
         if left.groups.iter().any(|left| left.group == GroupId::META) {
             return Ok(left);
         }
 
-        let applied = |state: &State| state.checkpoints.get(&GroupId::META).map(|meta| meta.applied.index);
+        let applied =
+            |state: &RecoveryState| state.checkpoints.get(&GroupId::META).map(|meta| meta.applied.index);
         let mut newest = applied(&self.state);
         for dir in stopped.iter().filter(|dir| dir.as_path() != self.engine.dir()) {
             let Self { engine, state, .. } = Self::new(storage, dir, now)?;
@@ -420,7 +422,7 @@ impl Opened {
         applied: Option<RaftIndex>,
         evidence: &[ReplicaEvidence],
     ) -> Result<(), RecoverError> {
-        let State { catalogue, checkpoints, .. } = &self.state;
+        let RecoveryState { catalogue, checkpoints, .. } = &self.state;
         let log = self.engine.logs_on_disk()?.into_iter().find(|log| catalogue.predates_log(*log));
         let group = checkpoints.keys().find(|group| catalogue.predates_group(**group));
         let is_behind =
@@ -430,14 +432,18 @@ impl Opened {
         };
         let group = group.or(evidence.iter().find(is_child).filter(|_| is_behind).map(|other| &other.group));
         let newer =
-            log.map(|log| format!("log {log}")).or_else(|| group.map(|group| format!("group {group}")));
+            log.map(|log| format!("{log:#}")).or_else(|| group.map(|group| format!("raft group {group}")));
 
         newer.map_or(Ok(()), |newer| {
             Err(RecoverError::OldCatalogue { dir: self.engine.dir().to_path_buf(), newer })
         })
     }
 
-    fn left(&self, lost: &BTreeSet<NodeId>, evidence: &[ReplicaEvidence]) -> Result<Left, RecoverError> {
+    fn left(
+        &self,
+        lost: &BTreeSet<NodeId>,
+        evidence: &[ReplicaEvidence],
+    ) -> Result<SurvivingNode, RecoverError> {
         let node = self.state.node;
         let catalogue = &self.state.catalogue;
         let dir = || self.engine.dir().to_path_buf();
@@ -447,7 +453,7 @@ impl Opened {
         }
 
         let others = self.state.others().into_iter().filter(|other| !lost.contains(other)).collect();
-        let mut left = Left { node, others, ..Left::default() };
+        let mut left = SurvivingNode { node, others, ..SurvivingNode::default() };
         let mut still_counted = None;
         let groups: BTreeSet<GroupId> =
             self.state.checkpoints.keys().copied().chain(catalogue.data_groups()).collect();
@@ -514,9 +520,9 @@ impl Opened {
     fn candidate(
         &self,
         group: GroupId,
-        earlier: &[Remaining],
+        earlier: &[SurvivingReplica],
         evidence: &[ReplicaEvidence],
-    ) -> Result<Option<Remaining>, RecoverError> {
+    ) -> Result<Option<SurvivingReplica>, RecoverError> {
         let continuing = |group: GroupId| {
             earlier.iter().find(|left| left.group == group && left.judge(evidence).longer.is_none())
         };
@@ -528,7 +534,7 @@ impl Opened {
                 Some((split, applied)) => self.state.inherited(group, self.remains(group)?, applied, split),
                 None => self.remaining(group, checkpoint)?,
             },
-            (None, Some((Some(&Remaining { last, gapless, committed, applied, .. }), split))) => {
+            (None, Some((Some(&SurvivingReplica { last, gapless, committed, applied, .. }), split))) => {
                 self.state.inherited(group, Remains { last, gapless, committed }, applied, split)
             }
         };
@@ -537,7 +543,11 @@ impl Opened {
     }
 
     /// The state of this node's replica, if there is one. A learner of a parent has the first checkpoint of the child, but perhaps no id.
-    fn remaining(&self, group: GroupId, checkpoint: &Checkpoint) -> Result<Option<Remaining>, RecoverError> {
+    fn remaining(
+        &self,
+        group: GroupId,
+        checkpoint: &Checkpoint,
+    ) -> Result<Option<SurvivingReplica>, RecoverError> {
         let is_member = checkpoint.members.replica_on(self.state.node).is_some();
         let placed = placed_replica(&self.state.catalogue, group, self.state.node).unwrap_or_default();
         let placed = is_first_checkpoint(&checkpoint.into()).then_some(placed);
@@ -547,7 +557,7 @@ impl Opened {
             // It has lost entries, or a crash interrupted an earlier recovery.
             let Remains { last, gapless, committed } = self.remains(group)?;
             let configurations = vec![checkpoint.members.clone()];
-            return Ok(Some(Remaining {
+            return Ok(Some(SurvivingReplica {
                 group,
                 replica,
                 last,
@@ -563,7 +573,7 @@ impl Opened {
         let last = known.last;
         let committed = known.commit;
         let configurations = configurations(raft_log, checkpoint, known)?;
-        Ok(Some(Remaining {
+        Ok(Some(SurvivingReplica {
             group,
             replica,
             last,

@@ -1,24 +1,26 @@
-//! Rebuilds the newest checkpoint of a group from its log files. This is for groups that only this
-//! node has and whose checkpoints are all unreadable or missing.
+//! A raft group cannot start without a checkpoint. If only this node has the group, and all its checkpoints
+//! are unreadable or missing, this module rebuilds the newest checkpoint from the segments.
 //!
-//! The name of the checkpoint file has its last entry; without a file, [`synced_entry`] takes its place. Each frame has the entry
-//! that carried it. So the state of the logs is complete, and the raft log continues from there as usual. These
-//! are lost: cursors and offsets of consumer groups from before the checkpoint, and trims. Records that were
-//! trimmed within a file are back, and a log that was trimmed to its end starts at its first offset
-//! again.
+//! The name of the checkpoint file has its last entry; without a file, [`synced_entry`] takes its place. Each
+//! frame (a batch as stored in a segment) has the index of the entry that carried it. So the state of the
+//! logs is complete, and the raft log continues from there as usual. These are lost: cursors and offsets of
+//! consumer groups from before the checkpoint, and trims. Records that were trimmed within a file are back,
+//! and a log that was trimmed to its end starts at its first offset again.
 //!
 //! If the node has an archive, a log may have records that only the archive has. So the log starts at its
 //! first offset again, and nothing in the archive is removed. If retention had removed records there, reading
-//! them is an error that names the first one that exists. Then an operator sets the log start.
+//! them is an error that names the first record that exists. Then an operator sets the log start.
 //!
-//! **Transactions.** The open ones are found in the frames and aborted. Later entries of transactions need the lost state.
-//! Without it they would write other control batches, and so move acknowledged records to other offsets. If the raft log
-//! has such an entry, the checkpoint therefore takes all frames, and skips all entries. It does the same if the rebuilt
-//! producers would judge a later batch differently ([`DryRun`]), or if a later batch is for a log that may not have been writable.
+//! **Transactions.** The open transactions are found in the frames and aborted. Later entries of transactions
+//! need the lost state. Without that state they would write other control batches, and so move acknowledged
+//! records to other offsets. If the raft log has such an entry, the checkpoint therefore takes all frames,
+//! and skips all entries. The checkpoint does the same if the rebuilt producers would judge a later batch
+//! differently ([`DryRun`]), or if a later batch is for a log that may not have been writable.
 //!
-//! The catalogue has the list of the group's logs, and the first offset of each. So an empty log that
-//! continues an earlier generation of its channel still does. It also has the splits. Without them, a repeated entry would split
-//! the group again.
+//! The catalogue (the cluster's replicated metadata) has the list of the group's logs, and the first offset
+//! of each. So an empty log that continues an earlier generation of its channel still continues it. The
+//! catalogue also has the splits, by which the group has given logs to new groups. Without the splits, a
+//! repeated entry would split the group again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,23 +1,27 @@
-//! What a replica still has after it has lost entries or votes, and the checkpoint that keeps all of it.
+//! A replica that has lost entries or votes may still have the only copy of acknowledged records. This module
+//! finds what its files still have, and builds a checkpoint that keeps all of it.
 //!
 //! Three sources have committed entries, whatever else is lost:
 //! 1. The newest checkpoint.
-//! 2. The entries that follow it in the raft log, up to the first damaged one and up to the commit index.
-//! 3. The frames in the segments. Each frame names its entry. Those that were written ahead may be uncommitted. As for
-//!    the last entries of an intact log, a recovery keeps them unless a later term has a committed entry.
+//! 2. The entries that follow the checkpoint in the raft log, up to the first damaged entry and up to the
+//!    commit index.
+//! 3. The frames (stored batches) in the segments. Each frame names its entry. Large batches are written
+//!    before their commit, so their frames may be uncommitted. As for the last entries of an intact log, a
+//!    recovery keeps them unless a later term has a committed entry.
 //!
-//! Frames keep records, the state of their producers, and the ends of transactions. Other entries among them are lost: cursors, offsets of
-//! consumer groups, and trims. So the resulting checkpoint is not the state of any other replica. It must be
-//! written only together with the new members of a recovery, never for a replica that could run with it.
+//! Frames keep records, the state of their producers, and the ends of transactions. The other entries between
+//! the frames are lost: cursors, offsets of consumer groups, and trims. So the resulting checkpoint is not
+//! the state of any other replica. It must be written only together with the new members of a recovery, never
+//! for a replica that could run with it.
 //!
-//! Not here: which replica continues a group (`super::evidence`).
+//! Not here: which replica continues a raft group (`super::evidence`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError, Span};
 use tidelog_engine::log::LogError;
-use tidelog_engine::log::compaction::Compacted;
+use tidelog_engine::log::compaction::CompactionProgress;
 use tidelog_engine::replica::{
     Checkpoint, CheckpointError, Engine, EntryId, LogCheckpoint, LogState, ProducerTable,
 };
@@ -188,7 +192,7 @@ fn logs(catalogue: &Catalogue, group: GroupId, checkpoint: Option<&Checkpoint>) 
                 state: channel.begin(log.partition),
                 producers: ProducerTable::new(),
                 damage: Vec::new(),
-                compacted: Compacted::default(),
+                compacted: CompactionProgress::default(),
                 closed: false,
             });
         }

@@ -1,20 +1,26 @@
-//! Checks that the entries after a rebuilt checkpoint would append the same batches again.
+//! After a rebuilt checkpoint, apply replays the later raft entries. The replay must give each acknowledged
+//! record its old offset. This module checks that the replay would append the same batches again.
 //!
-//! Such a checkpoint has only the producers in the segments, and not their owners. If retention has removed the earlier
-//! batches of a producer, a replay would refuse its acknowledged ones. It may also accept a batch that a limit had
-//! refused. Both move later records to other offsets.
+//! A rebuilt checkpoint has only the producers in the segments, and not the principals that own them. If
+//! retention has removed the earlier batches of a producer, a replay would refuse its acknowledged batches. A
+//! replay may also accept a batch that a limit had refused. Both move later records to other offsets.
 //!
-//! So this module judges the appends without writing them, and compares the log ends with those of the frames.
+//! So this module judges the appends without writing them, and compares the log ends with the ends that the
+//! frames (the stored batches) show.
 //!
-//! The checkpoint has no idempotency keys either. So up to the last frame of a log, an append with a key must be new exactly
-//! if it has a frame. After that frame, nothing tells a repetition of a lost key from a new append. A replay stores both.
+//! The checkpoint has no idempotency keys either, by which a log recognizes the repeated append of an HTTP
+//! client. So up to the last frame of a log, an append with a key must be new exactly if it has a frame.
+//! After that frame, nothing distinguishes a repetition of a lost key from a new append. A replay stores
+//! both.
 //!
-//! Not here: what a recovery does if they differ (`super::rebuild`).
+//! Not here: what a recovery does if the log ends differ (`super::rebuild`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::log::LogError;
-use tidelog_engine::replica::{Checkpoint, Engine, LogCheckpoint, ProducerStamp, SequenceCheck, StoredAt};
+use tidelog_engine::replica::{
+    BatchLocation, Checkpoint, Engine, LogCheckpoint, ProducerStamp, SequenceCheck,
+};
 use tidelog_messages::protocol::IdempotencyKey;
 use tidelog_state::command::{Command, Owner};
 use tidelog_state::mirrors::LogsCommand;
@@ -136,8 +142,11 @@ impl DryRun {
             let continues = verdict == SequenceCheck::Append || resumes && verdict == SequenceCheck::Unknown;
 
             if continues {
-                let stored =
-                    StoredAt { base_offset: known.state.end, chain: Chain(0), append_time: TimestampMs(0) };
+                let stored = BatchLocation {
+                    base_offset: known.state.end,
+                    chain: Chain(0),
+                    append_time: TimestampMs(0),
+                };
                 known.producers.add(&stamp, stored);
             }
             continues

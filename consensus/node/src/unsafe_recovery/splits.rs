@@ -1,4 +1,7 @@
-//! Splits in a recovery. None that the catalogue or a checkpoint knows is undone, and each log has one owner afterwards.
+//! After a loss, the catalogue (the cluster's replicated metadata) and the checkpoints may disagree about
+//! whether a raft group was split, that is, whether this parent has given some logs to a new child group. A
+//! recovery undoes no split that the catalogue or a checkpoint knows, and afterwards each log belongs to one
+//! group.
 //!
 //! | this node has | the recovery |
 //! |---|---|
@@ -21,10 +24,10 @@ use tidelog_state::splits::{Parent, first_entry, is_first_checkpoint, splits_in}
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 
 use super::Remains;
-use super::evidence::{Condition, Remaining, ReplicaEvidence};
+use super::evidence::{Condition, ReplicaEvidence, SurvivingReplica};
 use super::intact::unless_damaged;
 use super::rebuild::only_voter;
-use super::state::State;
+use super::state::RecoveryState;
 
 /// Whether a split has left `checkpoint`, and no replica has run with it.
 pub(super) fn is_unstarted(
@@ -58,7 +61,7 @@ pub(super) fn has_run_elsewhere(catalogue: &Catalogue, child: GroupId, evidence:
     })
 }
 
-impl State {
+impl RecoveryState {
     /// Counts the first checkpoint of a child as unreadable if it is missing, and the only voter has had no election since.
     pub(super) fn add_missing_children(&mut self, votes: &BTreeMap<GroupId, Vote>) {
         for split in self.checkpoints.values().flat_map(splits_in) {
@@ -98,7 +101,7 @@ impl State {
         ancestor: Remains,
         applied: EntryId,
         split: EntryId,
-    ) -> Option<Remaining> {
+    ) -> Option<SurvivingReplica> {
         let placement = self.catalogue.group(child)?;
         let is_voter = |id: ReplicaId| match &placement.reported {
             Some(reported) => reported.voters.contains(&id),
@@ -110,7 +113,7 @@ impl State {
             .map(|(id, replica)| (*id, replica.node))
             .filter(|(id, _)| is_voter(*id));
 
-        Some(Remaining {
+        Some(SurvivingReplica {
             group: child,
             replica: placed_replica(&self.catalogue, child, self.node).unwrap_or_default(),
             last: ancestor.last.min(split),

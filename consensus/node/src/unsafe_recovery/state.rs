@@ -1,8 +1,10 @@
-//! The state of a data directory according to its checkpoints and votes, and the recovery of each
-//! group.
+//! An unsafe recovery restarts raft groups that have lost entries, so it cannot rely on the raft log. So it
+//! reads the state of a data directory from the checkpoints and the votes, and decides from that state how
+//! each raft group continues.
 //!
-//! Writes the recovered groups: first all checkpoints, with that of the meta group last, then the
-//! raft log of all groups in one batch. Until that batch is durable, the recovery can be repeated.
+//! The recovery then writes the groups: first all checkpoints, with the checkpoint of the meta group (the
+//! raft group that replicates the cluster's metadata) last, then the raft log of all groups in one batch.
+//! Until that batch is durable, the recovery can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +35,7 @@ use super::{Loss, RecoverError};
 const TERMS_JUMPED: u64 = 1_000 + 8 * TERMS_SKIPPED;
 
 /// The state according to the checkpoints and votes.
-pub(super) struct State {
+pub(super) struct RecoveryState {
     pub(super) node: NodeId,
     pub(super) catalogue: Catalogue,
     pub(super) checkpoints: BTreeMap<GroupId, Checkpoint>,
@@ -67,7 +69,7 @@ pub(super) struct State {
     pub(super) named: BTreeMap<GroupId, ReplicaId>,
 }
 
-impl State {
+impl RecoveryState {
     /// Reads the state of a single node.
     ///
     /// # Errors
@@ -122,7 +124,7 @@ impl State {
         Ok(())
     }
 
-    /// Like [`State::read`], but `action` decides about each group. It returns `None` if this node
+    /// Like [`RecoveryState::read`], but `action` decides about each group. It returns `None` if this node
     /// must not decide.
     pub(super) fn read_with(
         engine: &Engine,
@@ -200,7 +202,7 @@ impl State {
     }
 
     /// Adds what their replicas still have to the checkpoints of the groups that continue here alone and are
-    /// `lost`. Then it finishes their splits; `continues` decides about each new child. Only [`State::write`] writes them.
+    /// `lost`. Then it finishes their splits; `continues` decides about each new child. Only [`RecoveryState::write`] writes them.
     pub(super) fn salvage(
         &mut self,
         engine: &Arc<Engine>,

@@ -1,9 +1,12 @@
-//! Finds the replicas of a stopped node that have lost votes or entries, by the rules of a start.
+//! An operator must be able to examine a stopped node without changing it. The survey finds the replicas that
+//! have lost votes or entries, by the same rules as a start.
 //!
-//! It also finds what no checkpoint covers ([`uncovered`]), because the segments may lack it.
+//! The survey also finds the entries that no checkpoint covers ([`uncovered`]), because the segments may lack
+//! their records.
 //!
 //! Opening a raft log writes to it. So the caller passes a copy of the [`SURVEYED`] parts of a data
-//! directory. The survey applies no entry. It reads the batches of references from the original segments.
+//! directory. The survey applies no entry. Some entries have their batch only in a segment, and the survey
+//! reads these batches from the original directory.
 //!
 //! Not here: damage in segments (`tidelog_engine::offline`), and what a recovery would keep (`super`).
 
@@ -17,7 +20,7 @@ use tidelog_consensus::votes::Votes;
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{CheckpointError, Engine, EntryId};
 use tidelog_engine::storage::Storage;
-use tidelog_state::checkpoint::Uncovered;
+use tidelog_state::checkpoint::UncoveredChanges;
 use tidelog_state::cluster::GroupPlacement;
 use tidelog_state::command;
 use tidelog_state::machine::Catalogue;
@@ -135,10 +138,10 @@ pub fn uncovered(
     copy: &Path,
     original: &Path,
     now: TimestampMs,
-) -> Result<Uncovered, RecoverError> {
+) -> Result<UncoveredChanges, RecoverError> {
     let engine = Engine::open(Arc::clone(storage), copy, Options { reserve_bytes: 0, ..Options::new(now) })?;
     let raft_log = open_raft_log_with(storage, &engine, original)?;
-    let mut found = Uncovered::default();
+    let mut found = UncoveredChanges::default();
     // Damage to one group must not hide what the others have.
     for group in raft_log.groups().into_iter().filter(|group| *group != GroupId::META) {
         if let Err(error) = add_uncovered(&engine, &raft_log, group, &mut found) {
@@ -153,7 +156,7 @@ fn add_uncovered(
     engine: &Engine,
     raft_log: &dyn RaftLog,
     group: GroupId,
-    found: &mut Uncovered,
+    found: &mut UncoveredChanges,
 ) -> Result<(), Box<dyn Error>> {
     let checkpoint = engine.load_checkpoint(group)?.map(|loaded| loaded.newest);
     let covered = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.applied.index.get());

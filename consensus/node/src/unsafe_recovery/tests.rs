@@ -2,7 +2,7 @@
 //! loss.
 
 use tempfile::TempDir;
-use tidelog_consensus::core::{ApplyTask, Committed};
+use tidelog_consensus::core::{ApplyTask, CommittedEntry};
 use tidelog_consensus::votes::Vote;
 use tidelog_engine::directory::NewIdentity;
 use tidelog_engine::replica::LogState;
@@ -18,7 +18,7 @@ use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{
     ChannelUuid, ClusterId, Generation, Incarnation, Offset, Partition, RaftIndex, ReplicaId, Term,
 };
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use super::*;
 
@@ -89,7 +89,7 @@ fn a_log_without_a_channel_in_the_recovered_catalogue_is_quarantined_even_if_its
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     let mut machines = Machines::open(Arc::clone(&engine), &[GROUP]).unwrap();
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(batch.push(NOW, None, Some(b"paid"), &[]).unwrap(), Pushed::Taken);
+    assert_eq!(batch.push(NOW, None, Some(b"paid"), &[]).unwrap(), PushOutcome::Taken);
 
     let batch = batch.build(None).unwrap().into_bytes();
     let open = OpenLog::first(log, 1 << 20);
@@ -99,7 +99,7 @@ fn a_log_without_a_channel_in_the_recovered_catalogue_is_quarantined_even_if_its
         let mut entry = raft::eraftpb::Entry { index, term: 1, ..raft::eraftpb::Entry::default() };
         entry.context = context.into();
         entry.data = data;
-        Committed { index: RaftIndex(index), term: Term(1), token: None, members: None, entry }
+        CommittedEntry { index: RaftIndex(index), term: Term(1), token: None, members: None, entry }
     });
 
     let task = ApplyTask { group: GROUP, entries: entries.collect() };

@@ -1,12 +1,15 @@
-//! The losses of unsafe recoveries that the catalogue does not have yet, in `DATA/losses`.
+//! The cluster's health report must show that an unsafe recovery may have lost records. The file
+//! `DATA/losses` keeps each such loss until the catalogue (the cluster's replicated metadata) has it.
 //!
-//! 1. A recovery adds its loss to the file before it discards anything. So no crash leaves a loss without evidence.
-//! 2. Each start of the node sends the losses of the file to the meta group (`crate::runtime`). Their keys make a
-//!    repetition harmless.
+//! 1. A recovery adds its loss to the file before it discards anything. So no crash leaves a loss without
+//!    evidence.
+//! 2. Each start of the node sends the losses of the file to the meta group (`crate::runtime`). Each loss has
+//!    a key, which makes a repetition harmless.
 //! 3. The node removes the file once the catalogue has all of them.
 //!
-//! The recovery cannot write into the catalogue itself, because the meta group may continue on other nodes. A
-//! damaged or unreadable file counts as a loss of unknown size.
+//! The recovery cannot write into the catalogue itself, because the meta group (the raft group that
+//! replicates the catalogue) may continue on other nodes. A damaged or unreadable file counts as a loss of
+//! unknown size.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -38,9 +41,9 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// |  6 |    2 | reserved | zero, enforced                              |
 /// |  8 |    4 | `count`  | number of notes                             |
 #[derive(Debug, PartialEq, Eq)]
-struct Unreported(Vec<Note>);
+struct UnreportedLosses(Vec<Note>);
 
-impl Unreported {
+impl UnreportedLosses {
     fn to_bytes(&self) -> Vec<u8> {
         let mut out = FieldWriter::new();
         out.put(&FORMAT).put(&0_u16).list(&self.0, LOSSES_MAX);
@@ -78,7 +81,7 @@ pub(crate) fn read(engine: &Engine, now: TimestampMs) -> io::Result<Vec<Note>> {
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Vec::new(),
         bytes => bytes?,
     };
-    Ok(Unreported::from_bytes(&bytes)
+    Ok(UnreportedLosses::from_bytes(&bytes)
         .map_or_else(|fault| of_unknown_size(engine, now, &fault), |found| found.0))
 }
 
@@ -126,7 +129,7 @@ pub(super) fn add(
     notes.truncate(LOSSES_MAX - 1);
     notes.push(new);
 
-    let bytes = Unreported(notes).to_bytes();
+    let bytes = UnreportedLosses(notes).to_bytes();
     let write = || replace_file(engine.storage().as_ref(), &path(engine), &bytes);
     let is_full =
         |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
@@ -141,14 +144,14 @@ mod tests {
     fn format_1_bytes_of_unreported_losses_never_change() {
         let golden = include_bytes!("../../testdata/format-1/losses.bin");
         let topic = Topic::Loss { key: "recovery:0:1:2".to_owned(), affected: Affected::default() };
-        let losses = Unreported(vec![Note::new(TimestampMs(1000), topic, "lost")]);
+        let losses = UnreportedLosses(vec![Note::new(TimestampMs(1000), topic, "lost")]);
         assert_eq!(losses.to_bytes(), golden);
-        assert_eq!(Unreported::from_bytes(golden), Ok(losses));
+        assert_eq!(UnreportedLosses::from_bytes(golden), Ok(losses));
 
         for at in 0..golden.len() {
             let mut damaged = golden.to_vec();
             damaged[at] ^= 1;
-            assert!(Unreported::from_bytes(&damaged).is_err(), "byte {at}");
+            assert!(UnreportedLosses::from_bytes(&damaged).is_err(), "byte {at}");
         }
     }
 }

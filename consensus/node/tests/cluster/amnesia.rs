@@ -11,7 +11,7 @@ use std::time::Duration;
 use tidelog_consensus::core::Role;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_node::runtime::{GivenUp, Start};
+use tidelog_node::runtime::{DiscardedState, Start};
 use tidelog_node::unsafe_recovery;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ReplicaId, TimestampMs};
@@ -251,7 +251,7 @@ async fn two_nodes_bootstrapped_again_and_the_third_with_the_old_state_refuse_ea
 
     // An operator decides to keep the new cluster.
     cluster.kill(2).await;
-    let given_up = GivenUp::Everything;
+    let given_up = DiscardedState::Everything;
     cluster.start_as(2, Start::Rejoin { given_up }).await;
     cluster.voters_are(&[0, 1, 2]).await;
     assert!(cluster.node(2).reader(log).is_none(), "no old generation is served");

@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_archive::{Answer, Archive, MemoryObjects, ObjectError, ObjectInfo, Objects};
+use tidelog_archive::{Archive, MemoryObjects, ObjectError, ObjectFuture, ObjectInfo, Objects};
 use tidelog_consensus::core::ProposeError;
 use tidelog_messages::protocol::{ArchiveReport, BackupProgress, BackupStep};
 use tidelog_node::metrics::NodeMetrics;
-use tidelog_node::runtime::{ArchiveConfig, Clock as _, WhenDiskFull};
+use tidelog_node::runtime::{ArchiveConfig, Clock as _, DiskFullPolicy};
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::channels::{ChannelChange, NewChannel};
 use tidelog_state::command::{Command, MetaCommand};
@@ -26,7 +26,7 @@ use super::nodes::{Cluster, TIMEOUT};
 
 const SEGMENT_BYTES: u16 = 4096;
 
-type Hanging = (String, Weak<()>);
+type HangingRequest = (String, Weak<()>);
 
 /// An object store that a test can make refuse uploads.
 #[derive(Debug, Default)]
@@ -38,15 +38,15 @@ struct Store {
     /// Every operation on a name with this part fails, as if the store were unavailable.
     failing: Mutex<Option<String>>,
     /// If set, no operation ends. Has the name of each one, and a reference that is valid while its caller waits.
-    hanging: Mutex<Option<Vec<Hanging>>>,
+    hanging: Mutex<Option<Vec<HangingRequest>>>,
 }
 
 impl Store {
     fn unless_failing<'a, T: Send + 'a>(
         &self,
         name: &str,
-        answer: impl FnOnce() -> Answer<'a, T>,
-    ) -> Answer<'a, T> {
+        answer: impl FnOnce() -> ObjectFuture<'a, T>,
+    ) -> ObjectFuture<'a, T> {
         if self.failing.lock().unwrap().as_ref().is_some_and(|part| name.contains(part)) {
             return unavailable(name);
         }
@@ -68,28 +68,28 @@ impl Store {
     }
 }
 
-fn unavailable<'a, T: Send + 'a>(name: &str) -> Answer<'a, T> {
+fn unavailable<'a, T: Send + 'a>(name: &str) -> ObjectFuture<'a, T> {
     let error = ObjectError::Unavailable { object: name.to_owned(), said: "a test".to_owned() };
     Box::pin(std::future::ready(Err(error)))
 }
 
 impl Objects for Store {
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         if self.refuses.load(Ordering::Relaxed) {
             return unavailable(name);
         }
         self.unless_failing(name, || self.objects.put(name, content))
     }
 
-    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> ObjectFuture<'a, Bytes> {
         self.unless_failing(name, || self.objects.get(name, bytes_max))
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
         self.unless_failing(prefix, || self.objects.list(prefix))
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         self.unless_failing(name, || self.objects.delete(name))
     }
 
@@ -108,13 +108,13 @@ fn archive_config(store: &Arc<Store>) -> ArchiveConfig {
         cache_bytes: 1 << 20,
         range_bytes_min: tidelog_archive::RANGE_BYTES_MIN,
         drill_every: None,
-        when_disk_full: WhenDiskFull::Refuse,
+        when_disk_full: DiskFullPolicy::Refuse,
         backup_schedule: None,
     }
 }
 
 /// One node with an archive, and a log of which it keeps about one segment.
-struct Archived {
+struct ArchivedCluster {
     cluster: Cluster,
     store: Arc<Store>,
     disk: Arc<FaultyDisk>,
@@ -122,7 +122,7 @@ struct Archived {
     backups: AtomicU64,
 }
 
-impl Archived {
+impl ArchivedCluster {
     async fn start(change: impl Fn(&mut ArchiveConfig)) -> Self {
         let store = Arc::<Store>::default();
         let disk = Arc::<FaultyDisk>::default();
@@ -240,7 +240,7 @@ impl Archived {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn by_default_a_full_disk_removes_no_record_that_the_archive_lacks() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     let name = "clock".to_owned();
     let uuid = ChannelUuid(2);
     let segment_bytes = SEGMENT_BYTES.into();
@@ -263,7 +263,7 @@ async fn by_default_a_full_disk_removes_no_record_that_the_archive_lacks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expire() {
-    let archived = Archived::start(|archive| archive.when_disk_full = WhenDiskFull::Remove).await;
+    let archived = ArchivedCluster::start(|archive| archive.when_disk_full = DiskFullPolicy::Remove).await;
     let cluster = &archived.cluster;
     let log = archived.log;
     archived.fill_the_disk().await;
@@ -307,7 +307,7 @@ async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expir
 /// the store was unavailable.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lag_grows_while_the_store_is_unavailable() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     let cluster = &archived.cluster;
     let metrics = archived.metrics();
     archived.store.refuses.store(true, Ordering::Relaxed);
@@ -325,7 +325,7 @@ async fn the_lag_grows_while_the_store_is_unavailable() {
 /// Regression: the lag left out the logs that a new leader had not listed. While the store hung, it stayed 0.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lag_is_unknown_and_then_high_while_a_new_leader_cannot_list_the_archive() {
-    let mut archived = Archived::start(|_| {}).await;
+    let mut archived = ArchivedCluster::start(|_| {}).await;
     *archived.store.hanging.lock().unwrap() = Some(Vec::new());
     archived.append(archived.log).await;
     archived.cluster.stop(0).await;
@@ -347,7 +347,7 @@ async fn the_lag_is_unknown_and_then_high_while_a_new_leader_cannot_list_the_arc
 /// for hours after its tool had ended.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_ends_after_its_tool_although_the_store_hangs() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     let cluster = &archived.cluster;
     let store = &archived.store;
     *store.hanging.lock().unwrap() = Some(Vec::new());
@@ -367,7 +367,7 @@ async fn a_backup_ends_after_its_tool_although_the_store_hangs() {
 /// Regression: after a restart, the name of a manifest was enough, and the node removed the only whole copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_manifest_is_replaced_before_the_node_removes_its_segment() {
-    let mut archived = Archived::start(|_| {}).await;
+    let mut archived = ArchivedCluster::start(|_| {}).await;
     let log = archived.log;
     archived.configure(log, Setting::LocalRetentionBytes, -1).await;
     archived.append(log).await;
@@ -392,7 +392,7 @@ async fn a_damaged_manifest_is_replaced_before_the_node_removes_its_segment() {
 /// and removed the only copies of the records below it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_start_of_another_log_removes_no_record() {
-    let mut archived = Archived::start(|_| {}).await;
+    let mut archived = ArchivedCluster::start(|_| {}).await;
     let log = archived.log;
     let archive = archived.archive();
     let store = Arc::clone(&archived.store);
@@ -424,7 +424,8 @@ async fn the_start_of_another_log_removes_no_record() {
 /// Regression: after a restart, drills left out all segments that only the archive had.
 #[tokio::test(flavor = "multi_thread")]
 async fn drills_succeed_until_an_object_is_modified() {
-    let mut archived = Archived::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
+    let mut archived =
+        ArchivedCluster::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
     let log = archived.log;
     archived.append(log).await;
     archived.back_up().await;
@@ -448,7 +449,7 @@ async fn drills_succeed_until_an_object_is_modified() {
 async fn a_failed_drill_stays_over_a_restart_until_a_backup_or_a_drill_has_read_its_records() {
     for drills_again in [false, true] {
         let mut archived =
-            Archived::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
+            ArchivedCluster::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
         let log = archived.log;
         archived.append(log).await;
         archived.back_up().await;
@@ -486,7 +487,7 @@ async fn a_failed_drill_stays_over_a_restart_until_a_backup_or_a_drill_has_read_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_report_names_the_error_of_the_store_until_it_works_again() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     archived.store.refuses.store(true, Ordering::Relaxed);
     archived.append(archived.log).await;
     let fails = || archived.report().failing.is_some_and(|(_, error)| error.contains("a test"));
@@ -498,7 +499,7 @@ async fn the_report_names_the_error_of_the_store_until_it_works_again() {
 /// Regression: a change of any setting of the archive made the node forget that its store fails, so the verdict was healthy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_keeps_its_error_when_another_setting_changes() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     archived.store.refuses.store(true, Ordering::Relaxed);
     archived.append(archived.log).await;
     archived.cluster.until("archiving fails", || archived.report().failing.is_some()).await;
@@ -511,7 +512,8 @@ async fn a_store_keeps_its_error_when_another_setting_changes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drill_fails_if_the_archive_has_lost_a_segment() {
-    let mut archived = Archived::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
+    let mut archived =
+        ArchivedCluster::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
     let log = archived.log;
     archived.append(log).await;
     archived.back_up().await;
@@ -531,7 +533,7 @@ async fn a_drill_fails_if_the_archive_has_lost_a_segment() {
 /// A replica may keep removed files although no entry is on its way, for example after it has lagged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_with_a_full_disk_takes_two_checkpoints() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     let cluster = &archived.cluster;
     let group = archived.cluster.group_of(archived.log);
     cluster.append(archived.log, "the only one").await;
@@ -543,7 +545,7 @@ async fn a_group_with_a_full_disk_takes_two_checkpoints() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uploads_keep_to_their_bandwidth() {
-    let archived = Archived::start(|archive| archive.bytes_per_second = Some(20_000)).await;
+    let archived = ArchivedCluster::start(|archive| archive.bytes_per_second = Some(20_000)).await;
     let begun = archived.cluster.clock.now();
     archived.append(archived.log).await;
     archived.back_up().await;

@@ -15,7 +15,7 @@ mod locks {
 
 use std::time::Duration;
 
-use queue::{CombiningQueue, NotTaken, Worked, Worker};
+use queue::{CombiningQueue, OfferRefusal, WorkOutcome, Worker};
 use shuttle::sync::atomic::{AtomicUsize, Ordering};
 use shuttle::sync::{Arc, Mutex};
 use shuttle::thread;
@@ -36,7 +36,7 @@ struct Recorder {
 }
 
 impl Worker<(usize, usize)> for Recorder {
-    type After = usize;
+    type Remainder = usize;
 
     fn work(&mut self, items: &mut Vec<(usize, usize)>) -> usize {
         assert_eq!(self.working.fetch_add(1, Ordering::SeqCst), 0, "one works at a time");
@@ -47,18 +47,18 @@ impl Worker<(usize, usize)> for Recorder {
     }
 }
 
-type Noted = Arc<Mutex<Vec<(usize, usize)>>>;
-type Shared = Arc<CombiningQueue<(usize, usize), Recorder>>;
+type ItemLog = Arc<Mutex<Vec<(usize, usize)>>>;
+type SharedQueue = Arc<CombiningQueue<(usize, usize), Recorder>>;
 
-fn queue() -> (Shared, Noted) {
-    let done: Noted = Arc::default();
+fn queue() -> (SharedQueue, ItemLog) {
+    let done: ItemLog = Arc::default();
     let queue = Arc::new(CombiningQueue::new(2, 100));
     queue.set_worker(Recorder { done: Arc::clone(&done), working: Arc::default() });
     (queue, done)
 }
 
 /// Checks that all items of all producers were processed, each producer's in order.
-fn complete(done: &Noted, producers: usize, each: usize) {
+fn complete(done: &ItemLog, producers: usize, each: usize) {
     let done = done.lock().unwrap().clone();
     for producer in 0..producers {
         let of: Vec<_> =
@@ -79,7 +79,7 @@ fn items_added_while_another_thread_finishes_are_processed() {
                 thread::spawn(move || {
                     for number in 0..2 {
                         queue.put((producer, number));
-                        assert_eq!(queue.work(u32::MAX, |count| assert!(count > 0)), Worked::Done);
+                        assert_eq!(queue.work(u32::MAX, |count| assert!(count > 0)), WorkOutcome::Done);
                     }
                 })
             })
@@ -105,7 +105,7 @@ fn items_left_by_a_producer_are_processed_by_the_queue_thread() {
             thread::spawn(move || {
                 while !queue.has_ended() {
                     queue.wait(Duration::MAX);
-                    while queue.work(1, drop) == Worked::Left {}
+                    while queue.work(1, drop) == WorkOutcome::Left {}
                 }
             })
         };
@@ -120,7 +120,7 @@ fn items_left_by_a_producer_are_processed_by_the_queue_thread() {
                         let may = |_: &Recorder, items: &[(usize, usize)]| {
                             items.iter().all(|(_, number)| number % 2 == 0)
                         };
-                        if queue.work_if(1, may, drop) == Worked::Left {
+                        if queue.work_if(1, may, drop) == WorkOutcome::Left {
                             queue.call();
                         }
                     }
@@ -155,7 +155,7 @@ fn offers_stop_at_the_limits_and_at_the_end() {
                         offered.fetch_add(1, Ordering::SeqCst);
                         queue.work(u32::MAX, drop);
                     }
-                    Err(why) => assert!(matches!(why, NotTaken::Full | NotTaken::Closed)),
+                    Err(why) => assert!(matches!(why, OfferRefusal::Full | OfferRefusal::Closed)),
                 })
             })
             .collect();
@@ -166,7 +166,7 @@ fn offers_stop_at_the_limits_and_at_the_end() {
         }
         assert_eq!(done.lock().unwrap().len(), offered.load(Ordering::SeqCst));
         assert!(queue.leave().is_some());
-        assert_eq!(queue.work(1, drop), Worked::Left, "no worker is set");
+        assert_eq!(queue.work(1, drop), WorkOutcome::Left, "no worker is set");
     };
     shuttle::check_random(race, orders());
 }

@@ -10,7 +10,7 @@ use tidelog_engine::segment::file_name;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{EntryKind, OpenMode, Position, Storage, read_whole};
 use tidelog_node::unsafe_recovery::evidence::{Condition, ReplicaEvidence};
-use tidelog_node::unsafe_recovery::majority::{self, Left};
+use tidelog_node::unsafe_recovery::majority::{self, SurvivingNode};
 use tidelog_state::channels::NewChannel;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::machine::Catalogue;
@@ -77,7 +77,7 @@ async fn commits(cluster: &Cluster, log: LogId, nodes: &[usize]) {
 }
 
 /// Runs `tidelog cluster recover --accept-loss` on a stopped node, compared with stopped nodes.
-fn recover(cluster: &Cluster, node: usize, others: &[usize]) -> (Left, Vec<ReplicaEvidence>) {
+fn recover(cluster: &Cluster, node: usize, others: &[usize]) -> (SurvivingNode, Vec<ReplicaEvidence>) {
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let of = |other: &usize| majority::replica_evidence(&storage, &cluster.data(*other), NOW).unwrap();
     let evidence: Vec<_> = others.iter().flat_map(of).collect();

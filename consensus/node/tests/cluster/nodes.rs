@@ -23,7 +23,7 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::Node;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
-    Addresses, CheckpointPace, Fatal, NodeConfig, NodeHandle, NodeTuning, ParallelApply, Reformat, Start,
+    Addresses, CheckpointPace, FatalHook, NodeConfig, NodeHandle, NodeTuning, ParallelApply, Reformat, Start,
     StartError, TokioExecutor,
 };
 use tidelog_state::channels::{ChannelState, NewChannel};
@@ -359,6 +359,6 @@ fn config(
         metrics: Arc::new(NodeMetrics::default()),
         archive: None,
         encryption: tidelog_node::keys::Encryption::default(),
-        fatal: Fatal::new(|message| panic!("fatal: {message}")),
+        fatal: FatalHook::new(|message| panic!("fatal: {message}")),
     }
 }

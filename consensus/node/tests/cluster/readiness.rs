@@ -1,7 +1,7 @@
 //! When a node reports itself as ready: with one, two and three nodes, at the first start, after a
 //! stop of all, and with one node missing.
 
-use tidelog_node::placement::Missing;
+use tidelog_node::placement::UnreadyReason;
 use tidelog_node::runtime::Start;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::time::timeout;
@@ -64,7 +64,10 @@ async fn a_node_that_lost_its_disk_is_ready_only_when_it_votes_and_holds_everyth
         let ready = async {
             loop {
                 let found = node.readiness().await;
-                assert!(found.replicas.iter().all(|one| one.missing != Some(Missing::Halted)), "{found:?}");
+                assert!(
+                    found.replicas.iter().all(|one| one.missing != Some(UnreadyReason::Halted)),
+                    "{found:?}"
+                );
                 if found.ready {
                     break;
                 }

@@ -1,27 +1,28 @@
 //! Checks a peer's message before raft sees it.
 //!
-//! raft trusts its peers: it indexes, subtracts and asserts on the values they send. A peer may run
-//! another release, may have lost its disk, or may send old messages again. So each message must
-//! pass these checks. They are cheap: their cost is linear in the message's length.
+//! raft (the crate raft-rs) trusts its peers: it indexes, subtracts and asserts on the values they send. But a
+//! peer may run another release, may have lost its disk, or may send old messages again. One such message could
+//! end the process. So each message must pass the checks below. Their cost is linear in the message's length.
 //!
-//! | check | effect in raft without it |
+//! | the check requires | without the check, raft would |
 //! |---|---|
-//! | kind: one that peers send | takes local events; forwards proposals in circles |
-//! | `to` is this replica. `from` is another replica, and a member on the sending node; unknown replicas may only start something | counts votes of unknown replicas |
-//! | terms 1..=[`TERM_MAX`] (read-index: 0), indices up to [`INDEX_MAX`] | overflows; treats term 0 as local |
-//! | short contexts, no snapshot requests | grows maps that use them as keys; asserts on a snapshot's index |
-//! | append: entries continue `index` without gaps; terms do not decrease or exceed the message's term; entries are normal or valid membership changes; sizes are within the limits | underflows in slicing; breaks the order of terms |
-//! | append, snapshot: entries committed here are the same | stops the process, or never agrees |
-//! | heartbeat: commit index is within this log | stops the process |
-//! | append response: match index and rejection are within the leader's log, the hint is in range | overflows; counts entries that no replica has |
-//! | vote: this candidate's term and its whole log are durable | asserts that all is durable |
-//! | `TimeoutNow`: from the leader, not during an installation, the log is durable | campaigns for an unknown replica; stops on a compacted or unsynced entry |
-//! | read-index: one entry with a short context, sent to the leader, within the limit for open rounds | indexes an empty list; forwards in circles; grows |
-//! | replica without data: no `TimeoutNow`, and vote requests only for a first voter | votes and campaigns without a log |
-//! | snapshot: valid members that include this replica, index and term in range, known format | stops on a configuration that it cannot restore |
+//! | The message is of a kind that peers send. | take a peer's message for a local event, or forward proposals in circles |
+//! | `to` is this replica. `from` is another member, on the sending node. An unknown replica may send requests, but no responses. | count the votes of unknown replicas |
+//! | The term is in 1..=[`TERM_MAX`], or 0 in a read-index request. Indices are at most [`INDEX_MAX`]. | overflow, or take a message of term 0 for a local event |
+//! | The context is short, and the message requests no snapshot. | fill its maps with long contexts, or fail an assertion on a snapshot's index |
+//! | The entries of an append continue `index` without gaps. Their terms do not decrease, or exceed the message's term. Each is a normal entry or a valid membership change, and all are within the size limits. | underflow when it slices the entries, or store terms out of order |
+//! | An append or a snapshot contradicts no entry that is committed here. | stop the process, or never agree with the leader |
+//! | The commit index of a heartbeat is within this replica's log. | stop the process |
+//! | The index that an append response accepts or rejects is within the leader's log. | overflow, or count entries that no replica has |
+//! | A vote arrives only after this candidate's term and its whole log are durable. | fail its assertion that a new leader's log is durable |
+//! | `TimeoutNow` (the order to campaign at once) comes from the leader. This replica's log is durable, and it installs no snapshot. | campaign for an unknown replica, or stop the process on a compacted or unsynced entry |
+//! | A read-index request has one short entry, and goes to a leader that is below its limit of open requests. | index an empty list, forward the request in circles, or use unlimited memory |
+//! | A replica without data gets no `TimeoutNow`. It gets vote requests only if it has been a voter since the raft group began, and has never had data. | vote and campaign without a log |
+//! | A snapshot has a known format, an index and a term in range, and valid members that include this replica. | stop the process on members that it cannot restore |
 //!
-//! Two checks find evidence against **this** replica, not against the sender: a heartbeat with a
-//! commit index beyond this log, and committed entries that differ. Then the replica halts.
+//! A failed check normally drops the message. Two checks instead prove that **this** replica has lost data: a
+//! heartbeat with a commit index beyond this log, and committed entries that differ from the leader's. Then
+//! this replica halts: it no longer takes part in its raft group.
 
 use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{Raft, StateRole};
@@ -59,14 +60,14 @@ const FORWARDED_READS_MAX: usize = 4_096;
 
 /// Why a message is not stepped.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Denied {
+pub(super) enum MessageDenial {
     /// Drop it.
     Refuse(MessageRefusal),
     /// It proves that this replica lost data.
     Halt(HaltReason),
 }
 
-impl From<MessageRefusal> for Denied {
+impl From<MessageRefusal> for MessageDenial {
     fn from(refusal: MessageRefusal) -> Self {
         Self::Refuse(refusal)
     }
@@ -92,7 +93,7 @@ pub(super) struct MessageCheck<'a> {
 
 impl MessageCheck<'_> {
     /// Checks a message. On an error, drop the message or halt the replica.
-    pub(super) fn check(&self, from: NodeId, message: &Message) -> Result<(), Denied> {
+    pub(super) fn check(&self, from: NodeId, message: &Message) -> Result<(), MessageDenial> {
         let kind = kind_name(message.get_msg_type())
             .map_err(|kind| MessageRefusal::ForbiddenKind { group: self.group, kind })?;
         self.check_ends(from, message)?;
@@ -141,7 +142,7 @@ impl MessageCheck<'_> {
         }
     }
 
-    fn check_ends(&self, from: NodeId, message: &Message) -> Result<(), Denied> {
+    fn check_ends(&self, from: NodeId, message: &Message) -> Result<(), MessageDenial> {
         if message.to != self.raft.id {
             return Err(MessageRefusal::WrongRecipient {
                 group: self.group,
@@ -175,7 +176,7 @@ impl MessageCheck<'_> {
         begins && message.from != self.raft.id && (leads || self.membership.may_be_new(claimed, from))
     }
 
-    fn check_numbers(&self, message: &Message) -> Result<(), Denied> {
+    fn check_numbers(&self, message: &Message) -> Result<(), MessageDenial> {
         let is_read = message.get_msg_type() == MessageType::MsgReadIndex;
         if is_read != (message.term == 0) || message.term > TERM_MAX {
             return Err(self.absurd("term", message.term, "1 to 2^30, or 0 in a read"));
@@ -201,7 +202,7 @@ impl MessageCheck<'_> {
         Ok(())
     }
 
-    fn check_parts(&self, message: &Message) -> Result<(), Denied> {
+    fn check_parts(&self, message: &Message) -> Result<(), MessageDenial> {
         let kind = message.get_msg_type();
         if message.context.len() > CONTEXT_BYTES_MAX {
             return Err(self.oversized("a message's context", message.context.len(), CONTEXT_BYTES_MAX));
@@ -220,7 +221,7 @@ impl MessageCheck<'_> {
         Ok(())
     }
 
-    fn check_append(&self, message: &Message) -> Result<(), Denied> {
+    fn check_append(&self, message: &Message) -> Result<(), MessageDenial> {
         if message.index == 0 || message.log_term == 0 || message.log_term > message.term {
             return Err(self.absurd("log_term", message.log_term, "1 up to the message's term"));
         }
@@ -269,8 +270,8 @@ impl MessageCheck<'_> {
 
     /// Bytes of entries in memory at which this replica takes no more.
     ///
-    /// Durable entries that are not committed may need further ones for their commit. So the limit is lower only while
-    /// memory gets free by itself.
+    /// Durable entries that are not committed may need further ones for their commit. So the other replicas'
+    /// memory lowers the limit only while this replica still persists or applies entries.
     fn tail_bytes_max(&self) -> u64 {
         let limits = self.limits;
         let log = &self.raft.raft_log;
@@ -284,7 +285,7 @@ impl MessageCheck<'_> {
     }
 
     /// A leader has every committed entry, so its entries must equal those committed here.
-    fn check_agreement(&self, message: &Message) -> Result<(), Denied> {
+    fn check_agreement(&self, message: &Message) -> Result<(), MessageDenial> {
         let before = EntryId { index: RaftIndex(message.index), term: Term(message.log_term) };
         let sent = message
             .entries
@@ -293,7 +294,7 @@ impl MessageCheck<'_> {
         self.check_committed(message.term, std::iter::once(before).chain(sent))
     }
 
-    fn check_committed(&self, term: u64, sent: impl Iterator<Item = EntryId>) -> Result<(), Denied> {
+    fn check_committed(&self, term: u64, sent: impl Iterator<Item = EntryId>) -> Result<(), MessageDenial> {
         if term < self.raft.term {
             return Ok(());
         }
@@ -306,16 +307,20 @@ impl MessageCheck<'_> {
                 && term != sent.term.get()
             {
                 let held = EntryId { index: sent.index, term: Term(term) };
-                return Err(Denied::Halt(HaltReason::CommittedConflict { group: self.group, sent, held }));
+                return Err(MessageDenial::Halt(HaltReason::CommittedConflict {
+                    group: self.group,
+                    sent,
+                    held,
+                }));
             }
         }
         Ok(())
     }
 
-    fn check_heartbeat(&self, message: &Message) -> Result<(), Denied> {
+    fn check_heartbeat(&self, message: &Message) -> Result<(), MessageDenial> {
         let last = self.raft.raft_log.last_index();
         if message.term >= self.raft.term && message.commit > last {
-            return Err(Denied::Halt(HaltReason::LeaderKnowsMore {
+            return Err(MessageDenial::Halt(HaltReason::LeaderKnowsMore {
                 group: self.group,
                 known: RaftIndex(message.commit),
                 last: RaftIndex(last),
@@ -324,7 +329,7 @@ impl MessageCheck<'_> {
         Ok(())
     }
 
-    fn check_append_answer(&self, message: &Message) -> Result<(), Denied> {
+    fn check_append_answer(&self, message: &Message) -> Result<(), MessageDenial> {
         let ours = self.raft.state == StateRole::Leader && message.term == self.raft.term;
         let last = self.raft.raft_log.last_index();
         if ours && message.index > last {
@@ -335,7 +340,7 @@ impl MessageCheck<'_> {
 
     /// A vote counts only if the candidacy and the whole log are durable. No vote request left
     /// before that, so an earlier vote has no request.
-    fn check_vote_answer(&self, message: &Message, kind: &'static str) -> Result<(), Denied> {
+    fn check_vote_answer(&self, message: &Message, kind: &'static str) -> Result<(), MessageDenial> {
         let raft = self.raft;
         if raft.state != StateRole::Candidate || message.term != raft.term {
             return Ok(());
@@ -348,7 +353,7 @@ impl MessageCheck<'_> {
         if durable { Ok(()) } else { Err(MessageRefusal::Unsolicited { group: self.group, kind }.into()) }
     }
 
-    fn check_timeout_now(&self, message: &Message, kind: &'static str) -> Result<(), Denied> {
+    fn check_timeout_now(&self, message: &Message, kind: &'static str) -> Result<(), MessageDenial> {
         let log = &self.raft.raft_log;
         if message.term == self.raft.term
             && message.from == self.raft.leader_id
@@ -361,7 +366,7 @@ impl MessageCheck<'_> {
         }
     }
 
-    fn check_read(&self, message: &Message, kind: &'static str) -> Result<(), Denied> {
+    fn check_read(&self, message: &Message, kind: &'static str) -> Result<(), MessageDenial> {
         self.check_read_answer(message)?;
         if self.raft.state != StateRole::Leader || self.raft.pending_read_count() >= FORWARDED_READS_MAX {
             return Err(MessageRefusal::Unsolicited { group: self.group, kind }.into());
@@ -369,7 +374,7 @@ impl MessageCheck<'_> {
         Ok(())
     }
 
-    fn check_read_answer(&self, message: &Message) -> Result<(), Denied> {
+    fn check_read_answer(&self, message: &Message) -> Result<(), MessageDenial> {
         let [entry] = &*message.entries else {
             return Err(self.absurd("entries", wide(message.entries.len()), "one"));
         };
@@ -379,7 +384,7 @@ impl MessageCheck<'_> {
         Ok(())
     }
 
-    fn check_snapshot(&self, message: &Message) -> Result<(), Denied> {
+    fn check_snapshot(&self, message: &Message) -> Result<(), MessageDenial> {
         let metadata = message.get_snapshot().get_metadata();
         if metadata.index == 0 || metadata.index > INDEX_MAX {
             return Err(self.absurd("snapshot index", metadata.index, "1 to 2^62"));
@@ -422,15 +427,15 @@ impl MessageCheck<'_> {
         self.limits.entry_bytes_max.saturating_add(1024)
     }
 
-    fn absurd(&self, field: &'static str, found: u64, expected: &'static str) -> Denied {
+    fn absurd(&self, field: &'static str, found: u64, expected: &'static str) -> MessageDenial {
         MessageRefusal::Absurd { group: self.group, field, found, expected }.into()
     }
 
-    fn oversized(&self, what: &'static str, found: usize, max: usize) -> Denied {
+    fn oversized(&self, what: &'static str, found: usize, max: usize) -> MessageDenial {
         self.oversized_bytes(what, wide(found), wide(max))
     }
 
-    fn oversized_bytes(&self, what: &'static str, bytes: u64, max: u64) -> Denied {
+    fn oversized_bytes(&self, what: &'static str, bytes: u64, max: u64) -> MessageDenial {
         MessageRefusal::Oversized { group: self.group, what, bytes, max }.into()
     }
 }

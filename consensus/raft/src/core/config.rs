@@ -1,6 +1,7 @@
-//! Configuration of a node's core: replicas, timing, limits.
+//! What the raft core needs at its start: the state of each replica, the timeouts and the limits.
 //!
-//! Not here: reading the data. The runtime reads checkpoints, raft log and votes.
+//! The core reads no file at its start. So the runtime reads the checkpoints, the raft log and the votes file
+//! (a second copy of each replica's term and vote), and passes their content in a [`CoreConfig`].
 
 use tidelog_engine::replica::{Checkpoint, EntryId, Members};
 use tidelog_wire::ids::{BootEpoch, GroupId, LogId, ReplicaId};
@@ -103,7 +104,8 @@ pub struct Ticks {
     /// Pauses and round trips raise the minimum election timeout at most to this. So a dead leader is replaced long before
     /// the confirmation of a catalogue expires.
     pub silence_max: u32,
-    /// Failed campaigns raise it at most to this. An election also waits at most this long for disks that are as slow as the own one.
+    /// Failed campaigns raise the minimum election timeout at most to this. An election also waits at most this
+    /// long for disks that are as slow as this node's disk.
     pub campaign_max: u32,
     /// After a vote has come too late, an election waits at most this long for the next one.
     pub late_vote_max: u32,
@@ -167,7 +169,8 @@ pub struct CoreLimits {
     pub tokens_max: usize,
     /// Open read-index rounds, per group.
     pub reads_max: usize,
-    /// If a persist has this many bytes for one log, they are written only into its segment. `None`: never.
+    /// If one write to the raft log has this many bytes for one partition log, they go only into that log's
+    /// segment. `None`: never.
     pub write_ahead_bytes: Option<u64>,
 }
 

@@ -1,8 +1,8 @@
-//! Computes the members of a group after a membership change, without a running replica.
+//! Computes the members of a raft group after a membership change, without a running replica.
 //!
-//! Recovery by an operator needs to know which members may be in force, because the last changes in
-//! a surviving log may be committed or not. raft itself applies each change, so the result is the
-//! same as on a running replica.
+//! An operator who recovers a raft group must know which members may be in force. The last changes in a
+//! surviving raft log may or may not be committed, so the recovery needs the members after each change. This
+//! file lets a temporary raft apply the change. So the result is the same as on a running replica.
 
 use std::collections::BTreeMap;
 

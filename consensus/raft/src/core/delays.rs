@@ -1,19 +1,22 @@
-//! How long an election timeout is. No other file decides that.
+//! Decides how long an election timeout is. No other file decides that.
 //!
-//! A fixed timeout is too long for fast machines, or too short for slow ones. If a vote takes longer, no campaign ends.
-//! If a pause takes longer, it costs a leader. So the timeout follows the delays that this node measures:
+//! A fixed timeout is too long for fast machines, or too short for slow machines. If a vote takes longer than
+//! the timeout, no election succeeds. If a process pauses for longer, a healthy leader is replaced. So the
+//! timeout follows the delays that this node measures:
 //!
-//! | delay | effect | limit |
+//! | delay | effect | upper limit of the effect |
 //! |---|---|---|
-//! | pauses of this process, round trips to a peer | the timeout is [`MARGIN`] times their length | [`Ticks::silence_max`] |
-//! | the write of a vote; for a transfer, the last writes | the timer first waits [`MARGIN`] times as long | [`Ticks::campaign_max`] |
-//! | a vote that came too late | the next campaigns first wait [`MARGIN`] times as long | [`Ticks::late_vote_max`] |
-//! | a failed campaign | the next one gets twice the time | [`Ticks::campaign_max`] |
+//! | This process pauses, or a round trip to a peer is slow. | The timeout is [`MARGIN`] times that delay. | [`Ticks::silence_max`] |
+//! | This node's disk is slow to write a vote. For a transfer of leadership, its latest writes count. | Before the timeout begins, the replica gives the other disks [`MARGIN`] times as long. | [`Ticks::campaign_max`] |
+//! | A vote arrives after this replica has given up its campaign. | Before their timeouts begin, the next campaigns wait [`MARGIN`] times as long as that vote took. | [`Ticks::late_vote_max`] |
+//! | A campaign fails. | The next campaign gets twice the timeout. | [`Ticks::campaign_max`] |
 //!
-//! A pause or a round trip counts only if it recurs, and for at most two [`WINDOW_TICKS`]. So one hiccup delays no later
-//! failover. Heartbeats wait for no disk, so slow writes do not delay the detection of a dead leader.
+//! A pause or a round trip counts only if it recurs, and is forgotten after at most twice [`WINDOW_TICKS`]. So
+//! a single hiccup does not delay a later failover. Heartbeats wait for no disk, so slow writes do not delay
+//! the detection of a dead leader.
 //!
-//! Raft is safe with any timeouts, also with a different one on each node. Reads ask a quorum, and use no lease.
+//! Raft is safe with any timeouts, even if each node has a different timeout (section 5.6 of the
+//! [Raft paper](https://raft.github.io/raft.pdf)). Reads ask a quorum, and use no lease.
 //!
 //! Not here: the timer of a replica, and its random part (`super::replica::timeouts`).
 
@@ -27,7 +30,7 @@ use super::config::Ticks;
 const MARGIN: u32 = 3;
 /// A delay is remembered for the rest of its window, and for the next one.
 const WINDOW_TICKS: u64 = 600;
-/// The most open writes that are timed. Later ones count as later, and so as faster.
+/// The most open writes that are timed. A further write is not timed, so the disk may seem faster than it is.
 const WRITES_MAX: usize = 1024;
 
 /// A delay that the runtime has measured.
@@ -49,12 +52,12 @@ pub enum Delay {
 
 /// The two longest delays of this window and of the one before, the longer one first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Longest {
+struct LongestDelays {
     current: [u32; 2],
     previous: [u32; 2],
 }
 
-impl Longest {
+impl LongestDelays {
     fn note(&mut self, ticks: u32) {
         let [first, second] = self.current;
         self.current = [first.max(ticks), second.max(first.min(ticks))];
@@ -86,8 +89,8 @@ struct OpenWrite {
 #[derive(Debug, Default)]
 pub(super) struct Delays {
     now: u64,
-    pauses: Longest,
-    round_trips: BTreeMap<NodeId, Longest>,
+    pauses: LongestDelays,
+    round_trips: BTreeMap<NodeId, LongestDelays>,
     /// The first persist of each tick, oldest first.
     open_writes: VecDeque<OpenWrite>,
     /// The duration of the last writes. Each faster write halves it.
@@ -101,8 +104,8 @@ impl Delays {
         self.now += 1;
         if self.now.is_multiple_of(WINDOW_TICKS) {
             self.pauses.next_window();
-            self.round_trips.values_mut().for_each(Longest::next_window);
-            self.round_trips.retain(|_, longest| *longest != Longest::default());
+            self.round_trips.values_mut().for_each(LongestDelays::next_window);
+            self.round_trips.retain(|_, longest| *longest != LongestDelays::default());
         }
         if self.now - self.written_at >= WINDOW_TICKS {
             self.write = 0;
@@ -166,7 +169,7 @@ impl Delays {
         write.saturating_mul(MARGIN).min(ticks.campaign_max)
     }
 
-    /// The same for the last writes of this node.
+    /// [`Self::wait_for_write_of`] for the duration of the last writes of this node.
     pub(super) fn write_wait(&self, ticks: &Ticks) -> u32 {
         Self::wait_for_write_of(ticks, self.write)
     }

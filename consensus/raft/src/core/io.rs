@@ -1,13 +1,16 @@
-//! Inputs and effects of the core: all its interaction with the outside, as data.
+//! The inputs and the effects of the raft core.
 //!
-//! A runtime must keep the order of effects in three places:
-//! - It may send [`Effects::sends`] at once. The core has held back messages that must wait for the
-//!   disk.
-//! - It executes [`Effects::persists`] by number: write and sync the raft log, write and sync the
-//!   votes file, then report [`Input::Persisted`]. So a vote is never durable without the log
-//!   behind it, and a votes file ahead of the log proves that the log lost data.
-//! - It executes [`Effects::applies`] and [`Effects::installs`] of one group in the order in which
-//!   they came out. An install waits for the persist that contains its mark.
+//! The core does no I/O, so that the simulator can run it. Events come in as an [`Input`], and the work to do
+//! comes out as [`Effects`]. Raft is safe only if the runtime executes these effects in the right order:
+//! - The runtime may send [`Effects::sends`] at once. The core has held back the messages that must wait for
+//!   the disk.
+//! - The runtime executes [`Effects::persists`] by number. It writes and syncs the raft log, then writes and
+//!   syncs the votes file, and then reports [`Input::Persisted`]. The votes file is a second copy of each
+//!   replica's term and vote. It never has a vote before the raft log has it. A votes file that is ahead of the
+//!   raft log proves that the raft log has lost data.
+//! - The runtime executes [`Effects::applies`] and [`Effects::installs`] of one raft group in the order in
+//!   which they came out. The installation of a snapshot waits until its *install mark* is durable: a note in
+//!   the raft log that makes a restart finish the installation.
 //!
 //! Not here: the meaning of an entry. The core passes context and data on as bytes.
 
@@ -50,7 +53,7 @@ pub enum Input {
     /// request. Followers forward the request to the leader. It may get lost without a reply, so
     /// the caller retries after a deadline. The token is returned with the index.
     ReadIndex { group: GroupId, token: Token },
-    /// All [`Persist`]s up to this number are durable.
+    /// All [`PersistTask`]s up to this number are durable.
     Persisted { number: u64 },
     /// Entries up to `index` have been applied.
     Applied { group: GroupId, index: RaftIndex },
@@ -60,15 +63,15 @@ pub enum Input {
     /// the older of the two kept checkpoints includes: those up to `compact_to`. The disk has
     /// `spare_bytes` for those that followers still need.
     Checkpointed { group: GroupId, newest: EntryId, compact_to: RaftIndex, spare_bytes: u64 },
-    /// Some entries in the raft log do not verify. The replica does without those that it has applied.
+    /// Some entries in the raft log do not verify. The replica treats its applied entries as compacted.
     LogDamaged { group: GroupId },
     /// A snapshot of another replica proves that this entry is committed. Has no effect unless the raft log has it.
     Proven { group: GroupId, entry: EntryId },
     /// This replica was a voter from the beginning, and has never had data. So it may vote before its first snapshot.
     FirstVoter { group: GroupId, replica: ReplicaId },
-    /// The staging of the snapshot requested by [`FetchSnapshot`] ended.
-    SnapshotStaged { group: GroupId, snapshot: EntryId, result: Staged },
-    /// The installation requested by [`InstallSnapshot`] is finished and durable.
+    /// The staging of the snapshot requested by [`SnapshotFetch`] ended.
+    SnapshotStaged { group: GroupId, snapshot: EntryId, result: StagingOutcome },
+    /// The installation requested by [`SnapshotInstallation`] is finished and durable.
     SnapshotInstalled { group: GroupId, snapshot: EntryId },
     /// The checkpoint requested by [`Effects::exports`] is pinned, and peers can fetch it.
     SnapshotExported { group: GroupId, offer: SnapshotMetadata },
@@ -82,7 +85,7 @@ pub enum Input {
     /// Stop the replica of a group. A leader first tells its most up-to-date voter to campaign.
     Stop { group: GroupId },
     /// Change the members of a group. Only the leader takes it. The token is returned with the
-    /// committed entry, which names the new members ([`Committed::members`]), or with the reason
+    /// committed entry, which names the new members ([`CommittedEntry::members`]), or with the reason
     /// for the refusal.
     ChangeMembers { group: GroupId, token: Token, change: MemberChange },
     /// The connection to a node was lost. Its process may only be slow.
@@ -106,7 +109,7 @@ pub struct Proposal {
 
 /// Result of staging a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Staged {
+pub enum StagingOutcome {
     /// Whole, verified and durable.
     Ready,
     /// Failed for now. The next attempt reuses the fetched files.
@@ -117,9 +120,9 @@ pub enum Staged {
 #[derive(Debug, Default)]
 pub struct Effects {
     /// Messages to send now.
-    pub sends: Vec<Outgoing>,
+    pub sends: Vec<OutgoingMessage>,
     /// Data to persist, ordered by number.
-    pub persists: Vec<Persist>,
+    pub persists: Vec<PersistTask>,
     /// Committed entries to apply, in order within a group.
     pub applies: Vec<ApplyTask>,
     /// Replies that do not depend on apply.
@@ -127,12 +130,12 @@ pub struct Effects {
     /// Changes of leadership.
     pub leadership: Vec<LeaderChange>,
     /// Snapshots to fetch into staging.
-    pub fetches: Vec<FetchSnapshot>,
+    pub fetches: Vec<SnapshotFetch>,
     /// Groups that no longer need their staged snapshot. Release what is held for it, before
     /// executing [`Effects::fetches`].
     pub abandoned: Vec<GroupId>,
     /// Staged snapshots to install.
-    pub installs: Vec<InstallSnapshot>,
+    pub installs: Vec<SnapshotInstallation>,
     /// Checkpoints that followers need: pin one, then report [`Input::SnapshotExported`].
     pub exports: Vec<ExportRequest>,
     /// Entries to read from the raft log, in any order and in parallel with everything else.
@@ -170,7 +173,7 @@ impl Effects {
 
 /// A message to a peer.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Outgoing {
+pub struct OutgoingMessage {
     pub to: NodeId,
     pub group: GroupId,
     pub lane: Lane,
@@ -188,7 +191,7 @@ pub enum Lane {
 
 /// Data that must be durable before [`Input::Persisted`] reports its number.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Persist {
+pub struct PersistTask {
     /// Increases by one with each persist.
     pub number: u64,
     /// Written to the raft log first, as one batch.
@@ -198,12 +201,12 @@ pub struct Persist {
     /// Whether the writes need a sync. Never false with votes.
     pub sync: bool,
     /// The groups whose `writes` have large batches.
-    pub ahead: Vec<WriteAhead>,
+    pub ahead: Vec<WriteAheadRequest>,
 }
 
 /// Asks to write the frames of large batches before the raft log, which then need not store them. It may be ignored.
 #[derive(Clone, Debug, PartialEq)]
-pub struct WriteAhead {
+pub struct WriteAheadRequest {
     pub group: GroupId,
     /// The logs with large batches among the new entries.
     pub logs: Vec<LogId>,
@@ -216,12 +219,12 @@ pub struct WriteAhead {
 pub struct ApplyTask {
     pub group: GroupId,
     /// Without gaps, starting after the group's previous task.
-    pub entries: Vec<Committed>,
+    pub entries: Vec<CommittedEntry>,
 }
 
 /// A committed entry.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Committed {
+pub struct CommittedEntry {
     pub index: RaftIndex,
     pub term: Term,
     /// The local proposal that waits for this entry.
@@ -281,7 +284,7 @@ pub struct LeaderChange {
 
 /// A snapshot to fetch into staging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FetchSnapshot {
+pub struct SnapshotFetch {
     pub group: GroupId,
     /// The leader that sent the metadata. Any up-to-date peer may serve the files.
     pub from: NodeId,
@@ -294,7 +297,7 @@ pub struct FetchSnapshot {
 
 /// A staged snapshot to install. Its mark is in the persist of the same step: wait for that first.
 #[derive(Clone, Debug, PartialEq)]
-pub struct InstallSnapshot {
+pub struct SnapshotInstallation {
     pub group: GroupId,
     /// Index, term and digest of the snapshot.
     pub mark: InstallMark,

@@ -1,7 +1,8 @@
 //! Forwards raft's log lines from slog to tracing.
 //!
-//! raft's `info` lines are details for an operator. So every level except errors and warnings is
-//! lowered by one. A line is formatted only if its level is enabled.
+//! raft-rs logs with slog, and a node logs with tracing. raft's `info` lines are too detailed for an
+//! operator. So `info` becomes `debug`, and `debug` becomes `trace`. Errors and warnings keep their level. A
+//! line is formatted only if its level is enabled.
 
 use std::fmt::Write as _;
 
@@ -10,12 +11,12 @@ use tidelog_wire::ids::GroupId;
 
 /// A logger for the raft of one group.
 pub(super) fn raft_logger(group: GroupId) -> Logger {
-    Logger::root(ToTracing, o!("group" => group.get()))
+    Logger::root(TracingDrain, o!("group" => group.get()))
 }
 
-struct ToTracing;
+struct TracingDrain;
 
-impl Drain for ToTracing {
+impl Drain for TracingDrain {
     type Ok = ();
     type Err = Never;
 

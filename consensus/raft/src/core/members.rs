@@ -1,8 +1,9 @@
-//! The members of a group, and the entries that change them.
+//! The members of a raft group, and the entries that change them.
 //!
-//! A change is an entry of the group's own log, so all replicas apply it at the same index. The
-//! entry's data is raft's `ConfChangeV2`. raft knows replicas by id only, so the entry's context
-//! adds the node of each new replica:
+//! If replicas disagreed about the members, two majorities could elect two leaders. So a membership change is
+//! an entry in the raft group's own log, and all replicas apply it at the same index (section 6 of the
+//! [Raft paper](https://raft.github.io/raft.pdf)). The entry's data is raft's `ConfChangeV2`. raft knows
+//! replicas by id only, so the entry's context adds the node of each new replica:
 //!
 //! | at | size | field    | meaning                                             |
 //! |---:|-----:|----------|-----------------------------------------------------|
@@ -18,9 +19,9 @@
 //! joint configuration. It never ends by itself: the current leader proposes the empty change, and
 //! repeats it if necessary.
 //!
-//! A new replica is always added as a learner. It can be promoted to a voter after it has caught
-//! up. A voter can become a learner again. raft encodes that as adding a learner; the context does
-//! not list it, because its node is already known.
+//! A new replica is always added as a *learner*, which gets entries but has no vote. It can be promoted to a
+//! voter after it has caught up. A voter can become a learner again. raft encodes that as adding a learner; the
+//! context does not list it, because its node is already known.
 //!
 //! Not here: proposing and applying changes (`super::replica`), and the decision
 //! what to change (`tidelog_node::placement`).

@@ -1,11 +1,13 @@
-//! The replicas that a replica knows, and from which unknown ones it takes messages.
+//! The replicas that a replica knows, and the rule for messages from unknown replicas.
 //!
-//! A message from a replica that is not a known member may still be valid. A lagging follower may
-//! not know yet that the leader was added, and learns it from the leader's entries. Therefore:
-//! - Messages that *start* something (entries, heartbeats, snapshots, vote requests) are taken from
-//!   unknown replicas. Exceptions: the replica was removed, or a newer replica on its node is
-//!   known. raft's terms decide about the message.
-//! - *Responses* are taken from members only.
+//! A replica cannot simply drop all messages from non-members. For example, a lagging follower may not know
+//! yet that the current leader was added to the raft group. The follower can learn that only from this
+//! leader's entries. Therefore:
+//! - A replica takes entries, heartbeats, snapshots and vote requests from an unknown sender, and raft's terms
+//!   decide about them. It refuses them if the sender was removed, or if a newer replica on the sender's node
+//!   is known. A replica that is hibernated (idle, with its timers stopped) knows all members, so it also
+//!   refuses vote requests from unknown senders.
+//! - A replica takes *responses* from members only.
 
 use std::collections::BTreeMap;
 

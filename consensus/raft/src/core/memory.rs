@@ -1,7 +1,8 @@
-//! The memory for entries, which all replicas of a node share.
+//! Counts the memory that entries take on a node.
 //!
-//! A replica may use what the others leave of each limit in [`CoreLimits`], and always enough for one message. So a group
-//! that is stuck slows the others down, but never stops them.
+//! A node may have many raft groups, so a limit for each group would not limit the node. All replicas therefore
+//! share the limits in [`CoreLimits`]. A replica may use what the other replicas leave, and always enough for
+//! one message. So a raft group that is stuck slows the other raft groups down, but never stops them.
 
 use super::config::CoreLimits;
 

@@ -1,15 +1,20 @@
-//! All replicas of a node behind one entry point: inputs go in, effects come out.
+//! The entry point of the raft core: passes each input to its replica, and collects the effects of all
+//! replicas.
+//!
+//! A node has replicas of many raft groups, and a sync for each raft group would be too slow. So [`NodeCore`]
+//! joins the entries and votes of all groups into one write. It visits only the replicas that got an input, and
+//! gives no ticks to hibernated replicas, whose raft groups are idle and have stopped their timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_wire::ids::{GroupId, ReplicaId};
 
-use super::check::Denied;
+use super::check::MessageDenial;
 use super::config::{CoreConfig, CoreLimits, ReplicaStart, Ticks};
 use super::delays::Delays;
 use super::error::{CoreError, HaltReason, MessageRefusal};
-use super::io::{Effects, Halt, Input, LogRead, Persist, Refusal, Reply, Token};
+use super::io::{Effects, Halt, Input, LogRead, PersistTask, Refusal, Reply, Token};
 use super::memory::Memory;
 use super::propose_error::ProposeError;
 use super::replica::Replica;
@@ -23,12 +28,12 @@ use crate::raft_log::RaftLog;
 ///
 /// Feed any number of inputs with [`NodeCore::feed`], then take their effects with
 /// [`NodeCore::collect`]. Entries and votes of all groups that became due in between share one
-/// [`Persist`]. [`NodeCore::step`] does both for one input.
+/// [`PersistTask`]. [`NodeCore::step`] does both for one input.
 pub struct NodeCore {
     /// What all replicas share. Its list of groups is empty: they have moved to `slots`.
     config: CoreConfig,
     log: Arc<dyn RaftLog>,
-    slots: BTreeMap<GroupId, Slot>,
+    slots: BTreeMap<GroupId, ReplicaSlot>,
     /// Groups that the next collection must visit.
     dirty: BTreeSet<GroupId>,
     /// Groups whose clock runs. Hibernated groups cost nothing.
@@ -45,7 +50,7 @@ pub struct NodeCore {
     unreported: Vec<Halt>,
 }
 
-enum Slot {
+enum ReplicaSlot {
     Active(Box<Replica>),
     Halted { replica: ReplicaId, reason: HaltReason },
 }
@@ -94,11 +99,11 @@ impl NodeCore {
         let slot = match start(replica, Arc::clone(&self.log), ticks, limits) {
             Ok(started) => {
                 let active = Replica::new(replica, started, *seed, reads, *ticks, *limits, *routed_log);
-                Slot::Active(Box::new(active))
+                ReplicaSlot::Active(Box::new(active))
             }
             Err(reason) => {
                 self.unreported.push(Halt { group, reason: reason.clone() });
-                Slot::Halted { replica: replica.replica, reason }
+                ReplicaSlot::Halted { replica: replica.replica, reason }
             }
         };
         self.dirty.insert(group);
@@ -108,8 +113,8 @@ impl NodeCore {
     /// Starts a replica at run time, unless this one or a newer one already runs.
     fn start(&mut self, replica: &ReplicaStart, effects: &mut Effects) {
         let replaceable = match self.slots.get(&replica.group) {
-            Some(Slot::Active(running)) => running.id() < replica.replica,
-            Some(Slot::Halted { replica: halted, .. }) => *halted <= replica.replica,
+            Some(ReplicaSlot::Active(running)) => running.id() < replica.replica,
+            Some(ReplicaSlot::Halted { replica: halted, .. }) => *halted <= replica.replica,
             None => true,
         };
         if replaceable {
@@ -122,7 +127,7 @@ impl NodeCore {
         effects.touched.insert(group);
         self.awake.remove(&group);
         self.note_memory(group, Memory::default());
-        if let Some(Slot::Active(mut replica)) = self.slots.remove(&group) {
+        if let Some(ReplicaSlot::Active(mut replica)) = self.slots.remove(&group) {
             replica.end(effects);
         }
     }
@@ -169,8 +174,10 @@ impl NodeCore {
                 };
                 match denied {
                     None => {}
-                    Some(Denied::Refuse(reason)) => effects.refusals.push(Refusal { from, group, reason }),
-                    Some(Denied::Halt(reason)) => self.halt(group, reason, effects),
+                    Some(MessageDenial::Refuse(reason)) => {
+                        effects.refusals.push(Refusal { from, group, reason });
+                    }
+                    Some(MessageDenial::Halt(reason)) => self.halt(group, reason, effects),
                 }
             }
             Input::Propose { group, token, entry } => {
@@ -229,7 +236,7 @@ impl NodeCore {
             self.last_persist = number;
             self.delays.write_begins(number);
             let PendingPersist { writes, votes, ahead, .. } = pending;
-            effects.persists.push(Persist { number, writes, votes, sync: true, ahead });
+            effects.persists.push(PersistTask { number, writes, votes, sync: true, ahead });
         }
     }
 
@@ -250,8 +257,8 @@ impl NodeCore {
     #[must_use]
     pub fn election_ticks(&self) -> u32 {
         let awake = self.awake.iter().filter_map(|group| match self.slots.get(group)? {
-            Slot::Active(replica) => Some(replica),
-            Slot::Halted { .. } => None,
+            ReplicaSlot::Active(replica) => Some(replica),
+            ReplicaSlot::Halted { .. } => None,
         });
         let failed = awake.clone().map(|replica| replica.failed_campaigns()).max().unwrap_or(0);
         let late_vote = awake.map(|replica| replica.late_vote()).max().unwrap_or(0);
@@ -280,14 +287,14 @@ impl NodeCore {
 
     /// A replica that takes an input. The next collection visits it.
     fn active(&mut self, group: GroupId) -> Option<&mut Replica> {
-        if matches!(self.slots.get(&group), Some(Slot::Active(_))) {
+        if matches!(self.slots.get(&group), Some(ReplicaSlot::Active(_))) {
             self.dirty.insert(group);
         }
         self.running(group)
     }
 
     fn running(&mut self, group: GroupId) -> Option<&mut Replica> {
-        let Slot::Active(replica) = self.slots.get_mut(&group)? else { return None };
+        let ReplicaSlot::Active(replica) = self.slots.get_mut(&group)? else { return None };
         replica.share_memory_with(self.held_by_all.minus(self.held.get(&group).copied().unwrap_or_default()));
         Some(replica)
     }
@@ -314,17 +321,17 @@ impl NodeCore {
         effects.touched.insert(group);
         self.note_memory(group, Memory::default());
         let Some(slot) = self.slots.get_mut(&group) else { return };
-        if let Slot::Active(replica) = slot {
+        if let ReplicaSlot::Active(replica) = slot {
             self.awake.remove(&group);
             replica.end(effects);
             let replica = replica.id();
-            *slot = Slot::Halted { replica, reason: reason.clone() };
+            *slot = ReplicaSlot::Halted { replica, reason: reason.clone() };
             effects.halts.push(Halt { group, reason });
         }
     }
 }
 
-impl Slot {
+impl ReplicaSlot {
     fn status(&self, group: GroupId) -> GroupStatus {
         match self {
             Self::Active(replica) => replica.status(),

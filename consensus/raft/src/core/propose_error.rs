@@ -1,7 +1,8 @@
-//! The error of proposals and reads: one type from the core, where most of them fail, to the
-//! clients of a node.
+//! Why a proposal or a read has failed.
 //!
-//! The codes are E21xx because clients get these errors. A front-end passes them on as they are.
+//! A client must learn whether its request may have taken effect, and where to retry. So one error type goes
+//! all the way from the raft core, where most failures arise, to the clients of a node. A front-end passes
+//! these errors on unchanged. Their codes are E21xx because clients see them.
 
 use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, NodeId};
@@ -20,35 +21,35 @@ pub const RETRY_MS: u32 = 20;
 pub enum ProposeError {
     /// Another node leads the group.
     #[error(
-        "E2101 group {group} is led by node {leader}, not by this node; nothing was done: send the request to that node"
+        "E2101 raft group {group} is led by node {leader}, not by this node; nothing was done: send the request to that node"
     )]
     NotLeader { group: GroupId, leader: NodeId },
     /// No leader is known, or the leader is handing over.
     #[error(
-        "E2102 this node knows no leader of group {group}; nothing was done: an election is running, or a majority of the \
+        "E2102 this node knows no leader of raft group {group}; nothing was done: an election is running, or a majority of the \
          group's nodes cannot be reached; retry shortly"
     )]
     NoLeader { group: GroupId },
     /// A later leader's entry was committed at the same raft index.
-    #[error("E2124 group {group} changed its leader and dropped the request; nothing was done: retry")]
+    #[error("E2124 raft group {group} changed its leader and dropped the request; nothing was done: retry")]
     Superseded { group: GroupId },
     /// A limit on waiting requests is reached. Half of them should be done after `retry_after_ms`.
     #[error(
-        "E2113 group {group} has too many requests waiting; nothing was done: retry after {retry_after_ms} ms"
+        "E2113 raft group {group} has too many requests waiting; nothing was done: retry after {retry_after_ms} ms"
     )]
     Busy { group: GroupId, retry_after_ms: u32 },
     /// This node has no running replica of the group, or the leader is new and has not committed an
     /// entry yet.
-    #[error("E2127 group {group} is not ready on this node; nothing was done: retry shortly")]
+    #[error("E2127 raft group {group} is not ready on this node; nothing was done: retry shortly")]
     NotReady { group: GroupId },
     /// The entry is larger than the limit for raft entries.
     #[error(
-        "E2125 the request is larger than a raft entry of group {group} may be; nothing was done: send less at once"
+        "E2125 the request is larger than an entry of raft group {group} may be; nothing was done: send less at once"
     )]
     TooLarge { group: GroupId },
     /// Too many disks are full. Reads, trims and deletions go on.
     #[error(
-        "E2117 the disks of a majority of group {group}, or of its leader, are full; nothing was done: trim or delete \
+        "E2117 the disks of a majority of raft group {group}, or of its leader, are full; nothing was done: trim or delete \
          channels, or add disk space; writes resume without a restart"
     )]
     DiskFull { group: GroupId },
@@ -56,12 +57,12 @@ pub enum ProposeError {
     #[error("E2118 this node is stopping; nothing was done: send the request to another node")]
     Stopping,
     /// The change of members is not allowed, or not now.
-    #[error("E2126 the members of group {group} do not change: {reason}; the leader tries again")]
+    #[error("E2126 the members of raft group {group} do not change: {reason}; the leader tries again")]
     Members { group: GroupId, reason: ChangeRefusal },
     /// The deadline passed, or this node can no longer see the result. **The command may or may not
     /// be applied.**
     #[error(
-        "E2112 group {group} gave no answer in time, or its replica on this node stopped; the request may have been carried \
+        "E2112 raft group {group} gave no answer in time, or its replica on this node stopped; the request may have been carried \
          out, or may still be: retry with the same producer id and sequence, or check the result before you retry"
     )]
     MayHaveCommitted { group: GroupId },

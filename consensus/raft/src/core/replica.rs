@@ -1,22 +1,24 @@
-//! One replica: combines raft with the parts around it.
+//! One replica of a raft group: raft, and the parts that a real node needs around it.
 //!
-//! Inputs change raft's state here, and [`ready`] collects the output. Every other part owns its
-//! state. It sees raft ([`RaftNode`]), and nothing of the other parts.
+//! raft (the crate raft-rs) only decides about terms, votes and entries. A replica must also answer proposers,
+//! limit its memory, install snapshots and stop its timers when it is idle. Each of these parts has a file and
+//! owns its state. A part sees raft ([`RaftNode`]), and nothing of the other parts. This file passes inputs to
+//! raft and to the parts, and [`ready`] collects the output.
 //!
-//! Only the leader takes proposals, and nothing is forwarded. The proposer learns which node leads
-//! and sends the proposal there, so an entry has one path and one reply.
+//! Only the leader takes proposals, and a follower forwards none. The proposer learns which node leads, and
+//! sends the proposal there. So an entry has one path and one reply.
 //!
 //! | file | content |
 //! |---|---|
 //! | `raft_node` | raft, with members, clock and settings; changes of the members |
 //! | `timeouts` | the election timer |
 //! | `proposals`, `tokens`, `reads` | proposals for raft; open proposals and reads |
-//! | `flow_control` | bytes in flight to a follower |
+//! | `flow_control` | limits the bytes in flight to a follower |
 //! | `ready` | turns raft's output into effects; **decides which message may leave when** |
 //! | `incoming`, `exports` | installation of a snapshot; snapshots for followers |
 //! | `catch_up` | compaction of the raft log; the entries that a follower needs after its snapshot |
 //! | `damage` | damaged entries in the raft log |
-//! | `hibernation`, `pace`, `slow_disk` | idle groups; lagging followers; a leader with a slow disk |
+//! | `hibernation`, `pace`, `slow_disk` | stops the timers of an idle raft group; tells which followers have caught up; moves leadership away from a slow disk |
 //! | `leader_transfer` | planned transfer of leadership |
 
 mod catch_up;
@@ -42,22 +44,22 @@ use raft::{ProgressState, StateRole};
 use tidelog_wire::ids::{NodeId, RaftIndex, ReplicaId, Term};
 use tidelog_wire::lengths::wide;
 
-use super::check::{Denied, MessageCheck};
+use super::check::{MessageCheck, MessageDenial};
 use super::config::{CoreLimits, ReplicaStart, RoutedLog, Ticks};
 use super::delays::Delays;
 use super::io::{Effects, Input, LeaderChange, Proposal, Reply, Token};
 use super::members::{ChangeRefusal, MemberChange};
 use super::memory::Memory;
 use super::propose_error::ProposeError;
-use super::start::{Started, entry_id};
+use super::start::{StartedReplica, entry_id};
 use super::status::{GroupStatus, PeerStatus};
 use catch_up::CatchUp;
 use damage::Damage;
 use exports::Exports;
 use hibernation::Hibernation;
-use incoming::Incoming;
+use incoming::IncomingSnapshot;
 use leader_transfer::LeaderTransfer;
-use pace::Pace;
+use pace::CommitHistory;
 use proposals::Proposals;
 use raft_node::RaftNode;
 use reads::Reads;
@@ -75,25 +77,26 @@ pub(super) struct Replica {
     /// Commit index that this replica would know after a restart.
     durable_commit: u64,
     /// Readies that are not durable yet, oldest first, each with the messages that wait for it.
-    held: VecDeque<Held>,
+    held: VecDeque<PendingReady>,
     durable_persist: u64,
     /// A hard state that is written with the next batch.
     unsaved: Option<HardState>,
     /// Last index and bytes of each task that apply has not finished.
     applying: VecDeque<(u64, u64)>,
     applying_bytes: u64,
+    /// The last entry that went to apply.
     emitted: u64,
     seen_soft: (u64, StateRole),
     seen_hard: HardState,
     /// Commit index that the followers were told, or will be told.
     commit_sent: u64,
     reported_leader: Option<LeaderChange>,
-    incoming: Incoming,
+    incoming: IncomingSnapshot,
     exports: Exports,
     catch_up: CatchUp,
     damage: Damage,
     hibernation: Hibernation,
-    pace: Pace,
+    pace: CommitHistory,
     disk: DiskMonitor,
     leader_transfer: Option<LeaderTransfer>,
     routed_log: RoutedLog,
@@ -101,7 +104,7 @@ pub(super) struct Replica {
 
 /// A ready that is not durable yet.
 #[derive(Debug)]
-struct Held {
+struct PendingReady {
     /// The persist that makes it durable, together with all earlier ones.
     persist: u64,
     /// raft's number of this ready.
@@ -121,14 +124,14 @@ struct Held {
 impl Replica {
     pub(super) fn new(
         start: &ReplicaStart,
-        started: Started,
+        started: StartedReplica,
         seed: u64,
         reads: Reads,
         ticks: Ticks,
         limits: CoreLimits,
         routed_log: RoutedLog,
     ) -> Self {
-        let Started { mut raw, members, durable_vote } = started;
+        let StartedReplica { mut raw, members, durable_vote } = started;
         // `Replica::broadcast_commit` does it.
         raw.raft.skip_bcast_commit(true);
 
@@ -150,13 +153,13 @@ impl Replica {
             seen_hard: raft.state().hard_state(),
             commit_sent: 0,
             reported_leader: None,
-            incoming: Incoming::None,
+            incoming: IncomingSnapshot::None,
             exports: Exports::default(),
             catch_up: CatchUp::default(),
             damage: Damage::of(start),
             hibernation: Hibernation::AWAKE,
             routed_log,
-            pace: Pace::default(),
+            pace: CommitHistory::default(),
             disk: DiskMonitor::default(),
             leader_transfer: None,
             raft,
@@ -260,7 +263,7 @@ impl Replica {
         };
     }
 
-    /// The bytes of entries that it holds.
+    /// The bytes of entries that this replica holds.
     pub(super) fn memory(&self) -> Memory {
         let uncommitted = if self.raft.is_leader() { wide(self.raft.state().uncommitted_size()) } else { 0 };
         let tail = self.raft.raw.store().tail.bytes();
@@ -268,7 +271,7 @@ impl Replica {
         Memory { tail, uncommitted, applying: self.applying_bytes, catch_up }
     }
 
-    /// Tells it what the other replicas of the node hold.
+    /// Tells this replica how many bytes of entries the other replicas of the node hold.
     pub(super) const fn share_memory_with(&mut self, others: Memory) {
         self.raft.others = others;
     }
@@ -279,7 +282,7 @@ impl Replica {
         from: NodeId,
         mut message: Message,
         effects: &mut Effects,
-    ) -> Result<(), Denied> {
+    ) -> Result<(), MessageDenial> {
         let checks = MessageCheck {
             group: self.raft.group,
             membership: &self.raft.membership,
@@ -315,6 +318,11 @@ impl Replica {
 
         self.continue_transfer();
         if sleeps {
+            debug_assert_eq!(
+                self.raft.state().raft_log.committed,
+                self.raft.state().raft_log.last_index(),
+                "a follower hibernates only if its whole log is committed"
+            );
             self.hibernation = Hibernation::Asleep;
         }
         Ok(())

@@ -1,7 +1,8 @@
-//! The data of a raft snapshot.
+//! The format of the data in raft's snapshot message.
 //!
-//! A raft snapshot contains no data, only the hash and length of a manifest. The follower fetches
-//! the manifest and its files from the node. `Snapshot.data` has this format:
+//! The files of a replica are too large for one message. So the message has only the hash and the length of a
+//! **manifest**, which lists the files. The follower fetches the manifest and the files separately.
+//! `Snapshot.data` has this format:
 //!
 //! | at | size | field            | meaning                                             |
 //! |---:|-----:|------------------|-----------------------------------------------------|

@@ -1,11 +1,15 @@
-//! Decides from a replica's files whether it may run, and builds its raft.
+//! Decides from a replica's files whether the replica may run, and builds its raft.
 //!
-//! Here the node detects lost state. A raft log that lost its end could make the replica vote
-//! twice, or count as a copy of entries that it no longer has. The decision [`table`] lists all
-//! observations and their verdicts. The raft log is synced *before* the votes file, so votes ahead
-//! of the log prove a loss.
+//! Raft assumes that a replica never forgets what it has synced. A replica whose raft log has lost its end
+//! could vote twice, or count as a copy of entries that it no longer has. So a start compares the raft log with
+//! the checkpoint and with the *votes file*, a second copy of each replica's term and vote. If a replica has
+//! lost state, the start halts it: the replica takes no part in its raft group. The decision [`table`] lists
+//! all cases, and what the start does in each.
 //!
-//! Evidence that only peers have is checked in [`check`](super::check).
+//! For example, a node syncs the raft log *before* the votes file. So if the votes file has term 7 and the
+//! raft log has only term 6, the raft log has lost data.
+//!
+//! Not here: evidence that only peers have ([`check`](super::check)).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +30,10 @@ use crate::raft_log::{RaftLog, Span};
 
 pub(super) mod table;
 
-use table::{Join, StartAction, State, Voted, decide};
+use table::{HardStateMatch, LogContinuity, StartAction, VoteMatch, decide};
 
 /// A replica that is ready to run.
-pub(super) struct Started {
+pub(super) struct StartedReplica {
     pub(super) raw: RawNode<ReplicaStore>,
     pub(super) members: BTreeMap<ReplicaId, NodeId>,
     pub(super) durable_vote: (u64, u64),
@@ -41,13 +45,15 @@ pub(super) fn start(
     log: Arc<dyn RaftLog>,
     ticks: &Ticks,
     limits: &CoreLimits,
-) -> Result<Started, HaltReason> {
+) -> Result<StartedReplica, HaltReason> {
     let group = start.group;
     let members = members(start)?;
     let terms = terms(start);
     check(start, &terms)?;
 
     let hard_state = hard_state(start);
+    assert_nothing_lost(start, terms.last(), &hard_state);
+
     let conf = conf_state(&start.checkpoint.members);
     let durable_vote = (hard_state.term, hard_state.vote);
     let mut store = ReplicaStore::new(group, log, conf, hard_state, terms);
@@ -75,7 +81,24 @@ pub(super) fn start(
 
     let raw = RawNode::new(&config, store, &raft_logger(group))
         .map_err(|error| HaltReason::BadMembers { group, found: error.to_string() })?;
-    Ok(Started { raw, members, durable_vote })
+    Ok(StartedReplica { raw, members, durable_vote })
+}
+
+/// Checks in debug builds what the decision table promises about a replica that may run. `last` is its last entry.
+fn assert_nothing_lost(start: &ReplicaStart, last: EntryId, hard_state: &HardState) {
+    let durable = start.checkpoint.last_durable;
+    debug_assert!(
+        last.index >= durable.index || last.term > durable.term,
+        "a replica runs only with all entries that were durable, unless a later term has replaced them"
+    );
+    debug_assert!(
+        hard_state.commit <= last.index.get(),
+        "a replica runs only with all entries that it has committed"
+    );
+    debug_assert!(
+        start.vote.is_none_or(|vote| vote.replica != start.replica || vote.term.get() <= hard_state.term),
+        "a replica never runs in an older term than its votes file has"
+    );
 }
 
 fn count(ticks: u32) -> usize {
@@ -124,60 +147,60 @@ pub(super) fn row_of(start: &ReplicaStart) -> &'static table::Row {
     decide(join(start, last), state(start, last), voted(start))
 }
 
-fn join(start: &ReplicaStart, last: EntryId) -> Join {
+fn join(start: &ReplicaStart, last: EntryId) -> LogContinuity {
     let CheckpointFacts { applied, last_durable: durable, .. } = start.checkpoint;
     if start.log.replica.is_some_and(|replica| replica != start.replica) {
-        return Join::Others;
+        return LogContinuity::Others;
     }
     if start.log.install.is_some() {
-        return Join::Marked;
+        return LogContinuity::Marked;
     }
     if start.lacks_checkpoint() {
-        return Join::BeginsLate;
+        return LogContinuity::BeginsLate;
     }
 
     if start.is_blank() {
-        return Join::Blank;
+        return LogContinuity::Blank;
     }
 
     let damaged = start.log.damaged.as_ref().map(|(index, _)| *index);
     if damaged.is_some() && seeded!(HaltForCoveredDamage) {
-        return Join::Damaged;
+        return LogContinuity::Damaged;
     }
     if damaged.is_some_and(|damaged| damaged > applied.index) || start.log.has_given_up() {
-        return Join::Damaged;
+        return LogContinuity::Damaged;
     }
 
     let Some(span) = start.log.span else {
         return match damaged {
-            Some(last) if last < applied.index => Join::EndsEarly,
-            Some(_) | None if durable > applied => Join::Emptied,
-            Some(_) | None => Join::Empty,
+            Some(last) if last < applied.index => LogContinuity::EndsEarly,
+            Some(_) | None if durable > applied => LogContinuity::Emptied,
+            Some(_) | None => LogContinuity::Empty,
         };
     };
 
     if span.first.get() > applied.index.get().saturating_add(1) {
-        Join::BeginsLate
+        LogContinuity::BeginsLate
     } else if span.last < applied.index {
-        Join::EndsEarly
+        LogContinuity::EndsEarly
     } else if span.first <= applied.index && start.log.term(applied.index) != Some(applied.term) {
-        Join::OtherTerm
+        LogContinuity::OtherTerm
     } else if (last.term, last.index) < (durable.term, durable.index) {
         // Durable entries that were not committed can be replaced, but only by a later term.
-        Join::LostDurable
+        LogContinuity::LostDurable
     } else {
-        Join::Whole
+        LogContinuity::Whole
     }
 }
 
-fn state(start: &ReplicaStart, last: EntryId) -> State {
+fn state(start: &ReplicaStart, last: EntryId) -> HardStateMatch {
     let written = &start.log.hard_state;
     if written.commit > last.index.get() {
-        State::CommitBeyond
+        HardStateMatch::CommitBeyond
     } else if written.term < last.term.get() && !is_genesis(start) {
-        State::TermBehind
+        HardStateMatch::TermBehind
     } else {
-        State::Fits
+        HardStateMatch::Fits
     }
 }
 
@@ -188,19 +211,19 @@ fn is_genesis(start: &ReplicaStart) -> bool {
     start.log.span.is_none() && start.checkpoint.applied.index.get() <= 1
 }
 
-fn voted(start: &ReplicaStart) -> Voted {
+fn voted(start: &ReplicaStart) -> VoteMatch {
     let written = &start.log.hard_state;
     // Votes of an older replica of the group on this node do not count.
     let own = start.vote.filter(|vote| vote.replica == start.replica);
-    let Some(vote) = own else { return Voted::Known };
+    let Some(vote) = own else { return VoteMatch::Known };
     let voted = vote.vote.map_or(0, ReplicaId::get);
 
     if vote.term.get() > written.term {
-        Voted::Later
+        VoteMatch::Later
     } else if vote.term.get() == written.term && voted != 0 && voted != written.vote {
-        Voted::Other
+        VoteMatch::Other
     } else {
-        Voted::Known
+        VoteMatch::Known
     }
 }
 
@@ -245,7 +268,10 @@ fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
                 message,
             }
         }
-        StartAction::EntryDamaged => HaltReason::LogUnreadable { group, low: damaged, message },
+        StartAction::EntryDamaged => {
+            debug_assert!(damaged > applied.index, "damage that the checkpoint covers halts no replica");
+            HaltReason::LogUnreadable { group, low: damaged, message }
+        }
         StartAction::GapBefore => {
             let after_commit = RaftIndex(log.hard_state.commit.saturating_add(1));
             let first = log.span.map_or(after_commit, |span| span.first);
@@ -253,27 +279,27 @@ fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
         }
         StartAction::EntryMissing => {
             let (expected, found) = match join {
-                Join::EndsEarly => (applied, format!("ends at entry {}", span.last)),
-                Join::OtherTerm => {
+                LogContinuity::EndsEarly => (applied, format!("ends at entry {}", span.last)),
+                LogContinuity::OtherTerm => {
                     (applied, format!("has that entry with term {:?}", log.term(applied.index)))
                 }
-                Join::Emptied => (last_durable, "is empty".to_owned()),
-                Join::LostDurable
-                | Join::Others
-                | Join::Marked
-                | Join::Blank
-                | Join::Damaged
-                | Join::Empty
-                | Join::BeginsLate
-                | Join::Whole => (last_durable, format!("ends with entry {last}")),
+                LogContinuity::Emptied => (last_durable, "is empty".to_owned()),
+                LogContinuity::LostDurable
+                | LogContinuity::Others
+                | LogContinuity::Marked
+                | LogContinuity::Blank
+                | LogContinuity::Damaged
+                | LogContinuity::Empty
+                | LogContinuity::BeginsLate
+                | LogContinuity::Whole => (last_durable, format!("ends with entry {last}")),
             };
             HaltReason::DurableEntryMissing { group, expected, found }
         }
         StartAction::StateMismatch => {
             let written = &log.hard_state;
             let (field, found, expected) = match state {
-                State::CommitBeyond => ("commit", written.commit, last.index.get()),
-                State::TermBehind | State::Fits => ("term", written.term, last.term.get()),
+                HardStateMatch::CommitBeyond => ("commit", written.commit, last.index.get()),
+                HardStateMatch::TermBehind | HardStateMatch::Fits => ("term", written.term, last.term.get()),
             };
             HaltReason::HardStateMismatch { group, field, found, expected }
         }

@@ -1,4 +1,6 @@
-//! Status of a replica, as seen from outside.
+//! The status of a replica: its role, its indices and its members.
+//!
+//! The rest of the node cannot look into the raft core. It gets these values as a copy.
 
 use tidelog_engine::replica::{EntryId, Members};
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId, Term};

@@ -1,18 +1,17 @@
-//! The storage that raft reads: terms and recent entries from memory, older entries from the raft
-//! log.
+//! The storage that raft reads: terms and recent entries from memory, older entries from the raft log.
 //!
-//! raft stops the process on most storage errors. So the store returns only the three errors that
-//! raft handles:
+//! raft (the crate raft-rs) stops the process on most storage errors, but an unreadable entry must stop
+//! (*halt*) only its own replica. So a read of entries or of a snapshot returns only the three errors that raft
+//! handles:
 //! - `Compacted`: raft then sends a snapshot.
-//! - `SnapshotTemporarilyUnavailable`.
-//! - `LogTemporarilyUnavailable`, where the context allows it.
+//! - `SnapshotTemporarilyUnavailable`: raft asks for the snapshot again later.
+//! - `LogTemporarilyUnavailable`, only for the entries of a follower: raft waits until they are read.
 //!
 //! Any other failure returns **no entries**, which all callers in raft accept. The store records
 //! the failure. The replica halts right after, before any message based on that result leaves.
 //!
-//! Entries for lagging followers are read asynchronously (`backlog`). Two other reads happen
-//! in place: entries for apply after a start, and the search for membership changes when leadership
-//! changes.
+//! Another thread reads the entries for lagging followers (`backlog`). Two other reads block the core: the
+//! entries for apply after a start, and the search for membership changes when leadership changes.
 //!
 //! | file | content |
 //! |---|---|
@@ -98,6 +97,11 @@ impl ReplicaStore {
             .map_err(|found| found.of(self.group, last))?;
         self.terms.replace(entries);
         self.tail.replace(entries);
+        debug_assert_eq!(
+            self.tail.next(),
+            self.terms.last_index() + 1,
+            "the entries in memory and the terms end with the same entry"
+        );
 
         let bytes: u64 = entries.iter().map(entry_bytes).sum();
         self.appended_bytes += bytes;
@@ -238,7 +242,13 @@ impl Storage for ReplicaStore {
             };
             self.check(found, low)
         } else {
-            self.read_in_place(low, high, bytes_max)
+            self.read_in_place(low, high, bytes_max).inspect(|entries| {
+                let end = entries.last().map_or(low, |last| last.index + 1);
+                debug_assert!(
+                    bytes_max < u64::MAX || end < tail || end == high,
+                    "a read without a size limit continues in memory where the raft log's part ends"
+                );
+            })
         };
 
         Ok(read.unwrap_or_else(|reason| {

@@ -1,7 +1,8 @@
-//! A histogram of durations that the node itself can read, for the plots of the last hour. That of
-//! `prometheus-client` can only be encoded.
+//! A histogram of durations whose counts the node itself can read.
 //!
-//! All histograms have the same buckets, so those of several nodes can be added. An observation takes no lock.
+//! The console's plots of the last hour need the counts, but the histogram of `prometheus-client` can only be
+//! encoded as text. All histograms here have the same buckets, so the histograms of several nodes can be added.
+//! An observation takes no lock.
 
 use std::fmt;
 use std::sync::Arc;

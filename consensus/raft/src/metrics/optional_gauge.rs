@@ -1,4 +1,7 @@
-//! A gauge that has no sample while its value is unknown. So no alert takes "unknown" for 0.
+//! A gauge whose value may be unknown.
+//!
+//! An ordinary gauge would show 0 for an unknown value, and an alert would believe that. So this gauge has no
+//! sample while its value is unknown.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,12 +1,15 @@
-//! Blocks that the disk refuses to read while the raft log opens.
+//! Handles blocks that the disk refuses to read while the raft log opens.
 //!
-//! Such a block may hold votes and acknowledged entries, and it may be readable again later. So the opening never
-//! cuts it, and never reports it as damage, for which a start would move files.
+//! Such a **bad block** may hold votes and acknowledged entries, and it may be readable again later. So the
+//! opening never cuts a bad block off. It never reports a bad block as damage either, because a start moves
+//! damaged files away.
 //!
-//! 1. A block gets [`READ_ATTEMPTS`] reads. Then a pattern takes its place, over which no checksum verifies.
-//! 2. If the log opens all the same, the block has only entries, or lies behind the end of the log. Reading such an
-//!    entry fails, and the entry is repaired like a damaged one.
-//! 3. Otherwise the opening fails with a [`BadBlock`]. A node may then run with an [`UnreadableLog`].
+//! 1. A block gets [`READ_ATTEMPTS`] reads. If all fail, the reader returns a fixed pattern instead, over
+//!    which no checksum verifies.
+//! 2. If the raft log opens despite the pattern, the block has only entries, or lies behind the end of the
+//!    log. Reading such an entry fails, and the node repairs it like a damaged entry.
+//! 3. Otherwise the opening fails with a [`BadBlock`]. A node may then run without replicas, with an
+//!    [`UnreadableLog`] in place of its raft log.
 //!
 //! Not here: what the node does next (`tidelog_node::runtime::start`).
 
@@ -14,8 +17,9 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use raft::eraftpb::Entry;
 use tidelog_engine::storage::salvage::Salvage;
 use tidelog_engine::storage::{File, Position, is_refusal};
@@ -56,12 +60,12 @@ impl From<BadBlock> for io::Error {
 }
 
 /// The content of a file, with a pattern in place of unreadable blocks.
-pub(super) struct Salvaged {
+pub(super) struct SalvagedFile {
     pub(super) bytes: Vec<u8>,
     pub(super) bad_block: Option<BadBlock>,
 }
 
-impl Salvaged {
+impl SalvagedFile {
     /// Reads the `file` at `path`. Fails with `FileTooLarge` above `bytes_max`.
     pub(super) fn read(file: &Arc<dyn File>, path: &Path, bytes_max: u64) -> io::Result<Self> {
         let len = file.len()?;
@@ -91,7 +95,7 @@ impl Salvaged {
 pub(super) struct BadBlocks(Mutex<BTreeMap<(PathBuf, u64), String>>);
 
 impl BadBlocks {
-    /// Any of them.
+    /// Any of these bad blocks.
     pub(super) fn any(&self) -> Option<BadBlock> {
         self.locked()
             .iter()
@@ -99,7 +103,7 @@ impl BadBlocks {
             .map(|((path, _), said)| BadBlock { path: path.clone(), said: said.clone() })
     }
 
-    /// One that has some of these `bytes` of the file at `path`.
+    /// A bad block that has some of these `bytes` of the file at `path`.
     pub(super) fn among(&self, path: &Path, bytes: Range<u64>) -> Option<BadBlock> {
         let first = (path.to_path_buf(), bytes.start / BLOCK_BYTES);
         let end = (path.to_path_buf(), bytes.end.div_ceil(BLOCK_BYTES));
@@ -108,7 +112,7 @@ impl BadBlocks {
     }
 
     fn locked(&self) -> MutexGuard<'_, BTreeMap<(PathBuf, u64), String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,12 +1,13 @@
-//! Syncs a long batch while it is still being written.
+//! Syncs a long write (a *batch*) of the raft log while it is still being written, so that it is durable
+//! sooner.
 //!
-//! raft-engine writes a whole batch into the page cache and then syncs it, so the disk is idle during
-//! the write. For 10 MiB of large record batches, the write takes as long as the sync. So whenever
-//! [`PIECE_BYTES`] are written, a thread syncs what the file has so far.
+//! raft-engine, the library that stores the raft log, writes a whole batch into the page cache and then syncs
+//! it, so the disk is idle during the write. For 10 MiB of large record batches, the write takes as long as the
+//! sync. So whenever [`PIECE_BYTES`] are written, a thread syncs what the file has so far.
 //!
-//! Nothing relies on these syncs: raft-engine still syncs every batch, through a handle of its own. That
-//! sync also reports the write errors that an early sync has met, because Linux reports them to each open
-//! handle.
+//! No promise relies on these early syncs: raft-engine still syncs every batch, through a file handle of its
+//! own. raft-engine's sync also reports the write errors that an early sync has met, because Linux reports
+//! them to each open handle.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,4 +1,8 @@
-//! Converts errors of raft-engine, and its panics, to [`RaftLogError`].
+//! Converts the errors and the panics of raft-engine, the library that stores the raft log, to
+//! [`RaftLogError`].
+//!
+//! Callers react differently to a full disk, a failed disk and damaged data. So they need these cases as
+//! variants.
 
 use std::any::Any;
 use std::io;

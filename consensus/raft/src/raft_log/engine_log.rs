@@ -1,23 +1,30 @@
-//! The raft log of a server: one raft-engine for all groups of the node.
+//! The raft log of a server: one [raft-engine](https://github.com/tikv/raft-engine) for all raft groups of
+//! the node.
 //!
-//! - Opening makes everything durable before it is used. Remove files that a full disk left behind
-//!   (`left_files`), and sync the directory. Write the last batches again and sync them before reading them
-//!   (`super::watched_files`). raft-engine truncates a tail that does not verify; if that tail was
-//!   synced once, opening fails (`super::torn_tail`). Finally write and sync a non-empty batch,
-//!   because raft-engine does not sync an empty one.
-//! - Writing puts all pending writes into one batch, so they are atomic and share one sync. Entries
-//!   are always synced: at a start raft-engine checks the entries of a file's last batch only.
-//! - raft-engine panics on gaps, on writes below the compacted entries, and on some damage. So this
-//!   file checks for gaps first, and converts a panic while opening (`super::engine_error`).
-//! - Compaction stores the first kept index, and opening enforces it again. Otherwise raft-engine
+//! raft-engine stores the entries of many raft groups in shared files, and writes them in atomic **batches**.
+//! But after a crash, on a full disk or with damaged files, raft-engine alone could lose synced data, restore
+//! dropped entries or panic. This file adds the rules that prevent that:
+//!
+//! - Opening makes everything durable before it is used. It removes files that a full disk left behind
+//!   (`left_files`), and syncs the directory. It writes the last batches again and syncs them before it reads
+//!   them (`super::watched_files`). raft-engine truncates a tail that does not verify; if that tail was once
+//!   synced, opening fails (`super::torn_tail`). Finally, opening forces a sync by writing a small batch,
+//!   because raft-engine does not sync an empty batch.
+//! - A write puts all pending changes into one batch, so they are atomic and share one sync. A batch with
+//!   entries is always synced before the next batch is written. At a start, raft-engine checks the entries of a
+//!   file's last batch only, so it would not notice an earlier torn batch.
+//! - raft-engine panics on gaps, on writes below the compacted entries, and on some damage. So this file
+//!   checks for gaps first, and converts a panic while opening to an error (`super::engine_error`).
+//! - Compaction stores the first kept index, and opening enforces that index again. Otherwise raft-engine
 //!   might restore compacted or even overwritten entries after a restart.
-//! - raft-engine records only in memory that a group was cleared, and may lose that if the disk is
-//!   full. So a cleared group stores a first kept index of 0, and its other values are overwritten.
+//! - raft-engine records only in memory that all data of a raft group was deleted (*cleared*), and may forget
+//!   that if the disk is full. So a cleared raft group stores a first kept index of 0, and its other values are
+//!   overwritten.
 //! - raft-engine cannot read past a batch whose header or items are damaged. So each checkpoint writes a
-//!   summary of all groups, and the log can begin after such damage (`write_summary`, `damaged_batches`).
-//! - raft-engine does not compress, because record batches are already compressed. Files are small
-//!   and reused. Some are filled with zeros in advance, so that a sync does not change a file's
-//!   block map.
+//!   **summary**: a batch that repeats the votes and other values of all raft groups. With a summary, the raft
+//!   log can begin after such damage (`write_summary`, `damaged_batches`).
+//! - raft-engine does not compress, because record batches are already compressed. Files are small and reused.
+//!   Some files are filled with zeros in advance, so that a sync does not have to write a file's block map too.
 //!
 //! Not here: when to compact and purge (`tidelog_node::runtime`).
 
@@ -30,9 +37,10 @@ use std::fmt;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::env::{DefaultFileSystem, FileSystem};
@@ -43,7 +51,7 @@ use tidelog_engine::storage::{Storage, bytes_below, create_dir_durably, parent};
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
 use self::left_files::{free_reusable, remove_passed_over, remove_unbegun};
-use self::opening::{Opened, open_engine};
+use self::opening::{OpenEngine, open_engine};
 use super::engine_error::{disk_error, engine_error, purging_panic};
 use super::engine_options::EngineLogOptions;
 use super::placed::marked_damage;
@@ -64,7 +72,7 @@ const NO_MARK: &[u8] = &[0];
 const FIRST_KEPT: &[u8] = b"first-kept";
 /// The replica that owns the log.
 const REPLICA: &[u8] = b"replica";
-/// A raft-engine region that is no group. It takes the batch that makes an opening durable.
+/// A raft-engine region that is no raft group. It takes the batch that makes an opening durable.
 const NO_GROUP: u64 = u64::MAX;
 const OPENED: &[u8] = b"opened";
 const NO_ENTRIES: RaftIndex = RaftIndex::ZERO;
@@ -183,7 +191,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         }
 
         let (policy, _closing) = QuietClose::around(policy);
-        let Opened { engine, tail, has_bad_block } =
+        let OpenEngine { engine, tail, has_bad_block } =
             open_engine(files, &storage, dir, options, mark, &policy)?;
         let dir = dir.to_path_buf();
         let turn = Mutex::new(());
@@ -261,7 +269,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             None => "no entries".to_owned(),
         };
         let expected = format!("entry {first_kept}, the first kept entry");
-        Err(self.damaged(format!("group {group}"), expected, found))
+        Err(self.damaged(format!("raft group {group}"), expected, found))
     }
 
     /// Writes and syncs a small batch without entries. raft-engine does not sync an empty one.
@@ -280,7 +288,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     /// Runs `work`, in which raft-engine moves entries or deletes files. It panics if a group is cleared meanwhile, and
     /// its forced purges panic at any error. That happens before it deletes a needed file, so no data is lost.
     fn purging<T>(&self, work: impl FnOnce() -> raft_engine::Result<T>) -> Result<T, RaftLogError> {
-        let mut purges = self.purges.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut purges = self.purges.lock();
         let done =
             catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| Err(purging_panic(panic.as_ref())));
         *purges = purges.wrapping_add(1);
@@ -357,8 +365,8 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     /// looks up the position of entries and then reads them. A purge in between may have replaced
     /// or deleted the data.
     fn unless_purged<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
-        let purges = || self.purges.try_lock().ok().map(|purges| *purges);
-        let _reading = self.reads.read().unwrap_or_else(PoisonError::into_inner);
+        let purges = || self.purges.try_lock().map(|purges| *purges);
+        let _reading = self.reads.read();
         let before = purges()?;
         let found = read();
         (purges()? == before).then_some(found)
@@ -385,7 +393,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     }
 
     fn turn(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().unwrap_or_else(PoisonError::into_inner)
+        self.turn.lock()
     }
 
     fn failed(&self, action: &'static str, error: raft_engine::Error) -> RaftLogError {
@@ -415,13 +423,13 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     ) -> Result<Option<T>, RaftLogError> {
         let Some(bytes) = self.engine.get(group.get(), key) else { return Ok(None) };
         decode(&bytes).map(Some).ok_or_else(|| {
-            let place = format!("group {group}, {}", String::from_utf8_lossy(key));
+            let place = format!("raft group {group}, {}", String::from_utf8_lossy(key));
             self.damaged(place, "a value of format 1", format!("bytes {bytes:02x?}"))
         })
     }
 
     fn entry(&self, group: GroupId, index: RaftIndex) -> Result<Entry, RaftLogError> {
-        let place = || format!("group {group}, entry {index}");
+        let place = || format!("raft group {group}, entry {index}");
         match self.engine.get_entry::<Entries>(group.get(), index.get()) {
             Ok(Some(entry)) => Ok(entry),
             Ok(None) => Err(self.damaged(place(), "an entry", "none")),
@@ -494,7 +502,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         let mut spans = BTreeMap::new();
         let mut replicas = BTreeMap::new();
         let mut overwrites = BTreeMap::new();
-        let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut spare = self.spare.lock();
         let mut batch = spare.take().unwrap_or_default();
 
         for write in writes {
@@ -545,7 +553,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
 
         self.check_overwrites(group)?;
         if let Some(last) = self.lost_end(group) {
-            let lost = self.damaged(format!("group {group}, entry {last}"), "an entry", "none");
+            let lost = self.damaged(format!("raft group {group}, entry {last}"), "an entry", "none");
             return Ok(GroupLog { span: None, damaged: Some((last, lost.to_string())), ..log });
         }
 
@@ -596,7 +604,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         };
         for (entry, index) in entries.iter().zip(low..) {
             if entry.index != index {
-                let place = format!("group {group}, entry {index}");
+                let place = format!("raft group {group}, entry {index}");
                 return Err(self.damaged(place, format!("index {index}"), format!("index {}", entry.index)));
             }
         }
@@ -726,7 +734,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     }
 }
 
-// The summary: one batch that repeats all values of all groups, and says where each log ends.
+// The summary: one batch that repeats all values of all raft groups, and says where each log ends.
 //
 // 1. After each checkpoint, the log is synced.
 // 2. The summary follows at once. So wherever a start finds it, all bytes before it were synced.
@@ -776,7 +784,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             // An entry that cannot be read is reported by the caller.
             let Ok(found) = self.entry(group, index.max(span.first)) else { continue };
             if found.term < term.get() || (found.index == index.get() && found.term != term.get()) {
-                let place = format!("group {group}, entry {}", found.index);
+                let place = format!("raft group {group}, entry {}", found.index);
                 return Err(self.damaged(place, format!("term {term}"), format!("term {}", found.term)));
             }
         }

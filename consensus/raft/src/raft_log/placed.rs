@@ -1,21 +1,22 @@
-//! Checks that the files of the raft log are still where they were opened, and not cut short.
+//! Detects that another program has deleted, moved or truncated a file of the raft log.
 //!
-//! A file can be deleted while it is open. Linux still accepts writes and syncs, and frees the data
-//! with the last file descriptor. So a successful sync is not enough: the file must still be
-//! reachable. After each sync the path is looked up, and must lead to the opened file. This costs
-//! one system call per sync.
+//! Linux still accepts writes and syncs for an open file that was deleted, and frees the data with the last
+//! file descriptor. A node would acknowledge entries that no restart finds. So after each sync, this file
+//! looks up the path, which must still lead to the opened file. This costs one system call per sync.
 //!
-//! Another program can also truncate the file. Later writes then land behind a hole, where no start
-//! reads them. So the same lookup must find at least the length of the last one. The log's own
-//! changes of the length would hide a cut, so each begins with a lookup, under the same lock. A start would take
-//! the hole for a torn tail, so the file [`TRUNCATED`] is left in the directory, and the log counts as damaged.
+//! If another program truncates the file, later writes land behind a hole, where no start reads them. So each
+//! lookup must also find at least the length that the previous lookup found. The raft log also changes the
+//! length itself, which could hide a foreign truncation. So each such change begins with a lookup, under the
+//! same lock. A start would take the hole for a torn tail. So after it has detected a truncation, the node
+//! creates the empty file [`TRUNCATED`] in the directory, and the raft log then counts as damaged.
 //!
 //! Not here: a data directory that is deleted while nothing is written (`tidelog_node::runtime`).
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidelog_engine::storage::{FileFacts, OpenMode, Storage, is_gone, parent};
 use tidelog_wire::codes::Coded;
 
@@ -78,7 +79,7 @@ enum Length {
 }
 
 /// An open file and its path.
-pub(super) struct Placed {
+pub(super) struct PlacedFile {
     storage: Arc<dyn Storage>,
     path: PathBuf,
     /// Device and inode. `None` if the system could not return them.
@@ -86,7 +87,7 @@ pub(super) struct Placed {
     length: Mutex<Length>,
 }
 
-impl Placed {
+impl PlacedFile {
     /// The file that was just opened at `path`.
     pub(super) fn at(storage: &Arc<dyn Storage>, path: &Path) -> Self {
         let opened = storage.facts(path).ok();
@@ -100,7 +101,7 @@ impl Placed {
 
     /// Runs `resize`, which keeps the first `len` bytes of the file. If the file was cut before, the next check fails.
     pub(super) fn resizing(&self, len: usize, resize: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let mut length = self.length.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut length = self.length.lock();
         if let Some(found) = self.storage.facts(&self.path).ok().filter(|found| self.is_opened(found)) {
             self.note_length(&mut length, found.len);
         }
@@ -113,7 +114,7 @@ impl Placed {
     /// Fails if the path leads to nothing or to another file, or if the file has become shorter. Any
     /// other error of the lookup proves nothing.
     pub(super) fn check(&self) -> io::Result<()> {
-        let mut length = self.length.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut length = self.length.lock();
         match self.storage.facts(&self.path) {
             Ok(found) if self.is_opened(&found) => self.note_length(&mut length, found.len),
             Err(error) if !is_gone(&error) => {}
@@ -175,11 +176,11 @@ mod tests {
 
     /// Records the messages of failed syncs.
     #[derive(Debug, Default)]
-    struct Told(Mutex<Vec<String>>);
+    struct FailureRecorder(Mutex<Vec<String>>);
 
-    impl SyncPolicy for Told {
+    impl SyncPolicy for FailureRecorder {
         fn run(&self, path: &Path, sync: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
-            sync().inspect_err(|error| self.0.lock().unwrap().push(sync_failed(path, error)))
+            sync().inspect_err(|error| self.0.lock().push(sync_failed(path, error)))
         }
     }
 
@@ -188,11 +189,11 @@ mod tests {
     #[test]
     fn a_write_into_a_deleted_file_is_not_taken_for_durable() {
         let dir = tempfile::tempdir().unwrap();
-        let told = Arc::<Told>::default();
+        let told = Arc::<FailureRecorder>::default();
         // Not dropped: its last sync would fail too, and raft-engine panics on that.
-        let log = ManuallyDrop::new(open_engine_with(dir.path(), Arc::<Told>::clone(&told)));
+        let log = ManuallyDrop::new(open_engine_with(dir.path(), Arc::<FailureRecorder>::clone(&told)));
         log.write(&[append(1, vec![entry(1, 1, b"kept")])], true).unwrap();
-        assert_eq!(told.0.lock().unwrap().len(), 0);
+        assert_eq!(told.0.lock().len(), 0);
 
         let raft = dir.path().join("raft");
         let storage = tidelog_engine::storage::os::OsStorage;
@@ -203,7 +204,7 @@ mod tests {
         let write = || log.write(&[append(1, vec![entry(2, 1, b"lost")])], true);
         let written = std::panic::catch_unwind(std::panic::AssertUnwindSafe(write));
         assert!(!matches!(written, Ok(Ok(()))), "nobody may acknowledge this");
-        assert!(told.0.lock().unwrap().iter().any(|said| said.starts_with("E1280 ")));
+        assert!(told.0.lock().iter().any(|said| said.starts_with("E1280 ")));
         assert_eq!(log.groups(), [GroupId(1)]);
     }
 
@@ -212,9 +213,9 @@ mod tests {
     #[test]
     fn a_write_into_a_truncated_file_is_not_taken_for_durable() {
         let dir = tempfile::tempdir().unwrap();
-        let told = Arc::<Told>::default();
+        let told = Arc::<FailureRecorder>::default();
         // Not dropped: raft-engine panics if its last sync fails.
-        let log = ManuallyDrop::new(open_engine_with(dir.path(), Arc::<Told>::clone(&told)));
+        let log = ManuallyDrop::new(open_engine_with(dir.path(), Arc::<FailureRecorder>::clone(&told)));
         log.write(&[append(1, vec![entry(1, 1, b"destroyed")])], true).unwrap();
 
         let raft = dir.path().join("raft");
@@ -227,7 +228,7 @@ mod tests {
         let write = || log.write(&[append(1, vec![entry(2, 1, b"behind a hole")])], true);
         let written = std::panic::catch_unwind(std::panic::AssertUnwindSafe(write));
         assert!(!matches!(written, Ok(Ok(()))), "nobody may acknowledge this");
-        assert!(told.0.lock().unwrap().iter().any(|said| said.starts_with("E1108 ")));
+        assert!(told.0.lock().iter().any(|said| said.starts_with("E1108 ")));
 
         // One batch behind a hole looks like a torn tail. The copy stands for a restart: this log still has the lock.
         let copy = dir.path().join("copy");
@@ -250,7 +251,7 @@ mod tests {
         replace_file(storage.as_ref(), &path, b"entries, unused").unwrap();
 
         let file = storage.open(&path, OpenMode::ReadWrite).unwrap();
-        let placed = Placed::at(&storage, &path);
+        let placed = PlacedFile::at(&storage, &path);
         placed.resizing(9, || file.truncate(9)).unwrap();
         placed.check().unwrap();
 
@@ -270,7 +271,7 @@ mod tests {
         replace_file(storage.as_ref(), &path, b"opened").unwrap();
 
         let held = storage.open(&path, OpenMode::Read).unwrap();
-        let placed = Placed::at(&storage, &path);
+        let placed = PlacedFile::at(&storage, &path);
         placed.check().unwrap();
         replace_file(storage.as_ref(), &path, b"put back").unwrap();
         let lost = placed.check().unwrap_err();

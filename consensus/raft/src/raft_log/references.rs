@@ -1,13 +1,21 @@
-//! References: entries whose batch is in a segment, so that a large batch reaches the disk only once.
+//! References: raft entries whose batch is stored only in a segment.
 //!
-//! 1. Apply writes the frames of new entries ahead (`tidelog_engine::log::LogWriter::write_ahead`).
-//! 2. [`WrittenAhead::refer`] syncs them. Only **then** it replaces the entries of a write by references.
-//! 3. [`Resolved`] reads the batches back. So raft, apply and other nodes see whole entries.
+//! Normally a record batch reaches the disk twice: in the raft log, and later in a segment. For large batches,
+//! that halves the throughput of the disk. So a replica writes a large batch to its segment first, and the raft
+//! log stores only a reference to that place:
 //!
-//! A reference is therefore durable only after its batch. If the batch does not verify, the entry is damaged, like any
-//! other. The engine keeps the file until both checkpoints cover the entry. Opening a log and repairing it may cut or
-//! replace frames above the checkpoint, so their batches go back into the raft log first ([`store_batches`]). If
-//! that is impossible, a log opens only if it loses none of them ([`protect_references`]).
+//! 1. Apply writes the *frames* of new entries (their batches as a segment stores them) ahead, before the
+//!    entries are committed (`tidelog_engine::log::LogWriter::write_ahead`).
+//! 2. [`UnsyncedFrames::refer`] syncs these frames. Only **then** does it replace the entries of a write by
+//!    references.
+//! 3. [`ResolvingLog`] reads the batches back. So raft, apply and other nodes see whole entries.
+//!
+//! A reference is therefore durable only after its batch. If the batch does not verify, the entry counts as
+//! damaged. The engine keeps the segment until both of the replica's kept checkpoints cover the entry.
+//!
+//! Opening or repairing a partition log may cut or replace frames above the checkpoint. So the batches of
+//! these frames go back into the raft log first ([`store_batches`]). If that is impossible, a partition log
+//! opens only if it loses none of these frames ([`protect_references`]).
 //!
 //! The idea is CockroachDB's "sideloading" of large payloads. `docs/design/write-once.md` has the reasons.
 //!
@@ -80,12 +88,12 @@ pub fn without_batch(stored: Entry) -> Entry {
 
 /// Frames that are written ahead, and not synced yet.
 #[derive(Debug, Default)]
-pub struct WrittenAhead {
+pub struct UnsyncedFrames {
     places: BTreeMap<(GroupId, RaftIndex, Term), BatchPlace>,
     syncs: BTreeMap<LogId, SyncJob>,
 }
 
-impl WrittenAhead {
+impl UnsyncedFrames {
     /// Adds the frames that a log of `group` has written ahead.
     pub fn add(&mut self, group: GroupId, writer: &LogWriter) {
         for frame in writer.ahead() {
@@ -103,7 +111,7 @@ impl WrittenAhead {
         self.places.keys().any(|(of, ..)| *of == group)
     }
 
-    /// Whether `log` is among at most `logs_max` logs, if it is added.
+    /// Whether `log` can be added without exceeding `logs_max` logs.
     #[must_use]
     pub fn admits(&self, log: LogId, logs_max: usize) -> bool {
         self.syncs.len() < logs_max || self.syncs.contains_key(&log)
@@ -277,7 +285,7 @@ pub fn resolve(
 
     let damaged = |path, found: String| RaftLogError::Damaged {
         path,
-        place: format!("the batch of group {group}, entry {}", entry.index),
+        place: format!("the batch of raft group {group}, entry {}", entry.index),
         expected: "the batch that the raft log refers to".to_owned(),
         found,
     };
@@ -299,13 +307,13 @@ pub fn resolve(
 
 /// A raft log that returns whole entries for its references.
 #[derive(Debug)]
-pub struct Resolved {
+pub struct ResolvingLog {
     stored: Arc<dyn RaftLog>,
     storage: Arc<dyn Storage>,
     data_dir: PathBuf,
 }
 
-impl Resolved {
+impl ResolvingLog {
     /// Wraps the raft log of the node with this data directory.
     #[must_use]
     pub fn new(stored: Arc<dyn RaftLog>, storage: Arc<dyn Storage>, data_dir: &Path) -> Self {
@@ -313,7 +321,7 @@ impl Resolved {
     }
 }
 
-impl RaftLog for Resolved {
+impl RaftLog for ResolvingLog {
     fn load(&self, group: GroupId) -> Result<GroupLog, RaftLogError> {
         let mut log = self.stored.load(group)?;
         let damaged = log.references.iter().rev().find_map(|index| {

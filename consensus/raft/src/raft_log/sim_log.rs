@@ -1,21 +1,25 @@
-//! The raft log of the simulator and of tests: one file with checksums, on the engine's storage
-//! trait.
+//! The raft log of the simulator and of tests: one file with checksums, on the engine's storage trait.
+//!
+//! raft-engine uses the operating system's files and its own threads, so the simulator cannot control it.
+//! This raft log keeps the same contract on a simulated disk:
 //!
 //! 1. A write appends one record. After a crash it exists completely or not at all.
 //!    A record with entries is always synced.
-//! 2. Opening reads the records, and truncates the file at the first one that does not verify. As on a server, that is
-//!    damage instead if two records with entries follow (`super::torn_tail`), and a bad block is never cut. Then it syncs
-//!    file and directory, so that all recovered data is durable before it is used.
+//! 2. Opening reads the records, and truncates the file at the first one that does not verify. If two records
+//!    with entries follow the bad record, that record was synced, so opening reports damage instead, as on a
+//!    server (`super::torn_tail`). An unreadable block fails the opening, and is never cut off. Opening then
+//!    syncs file and directory, so that all recovered data is durable before it is used.
 //! 3. All data is also in memory. [`RaftLog::purge`] rewrites a large file from memory: it writes a
 //!    new file, syncs it and renames it.
 //! 4. If the disk is full, a write or a rewrite changes nothing, and may be repeated.
 //!
-//! The simulator can damage the data of one replica, or make the disk refuse to read it. For that,
-//! each read of a group first opens the file `group-GROUP-REPLICA` beside the log. Normally there is
-//! none. If there is one, the data counts as damaged until the log belongs to another replica.
-//! The file `entries-GROUP-REPLICA` lists single damaged entries, each as a little-endian index of 8 bytes.
-//! With the bit [`SimLog::UNREADABLE`], the disk refuses the entry instead. A write that replaces an entry removes it from that list.
-//! The file `spare` stands for the space that raft-engine allocates in advance. Writes to a full disk use it up.
+//! The simulator can damage the data of one replica, or make the disk refuse to read it. For that, each read of
+//! a raft group first opens the file `group-GROUP-REPLICA` beside the log. Normally that file does not exist.
+//! If it exists, the data counts as damaged until the log belongs to another replica. The file
+//! `entries-GROUP-REPLICA` lists single damaged entries, each as a little-endian index of 8 bytes. With the bit
+//! [`SimLog::UNREADABLE`], the disk refuses the entry instead. A write that replaces an entry removes it from
+//! that list. The file `spare` stands for the space that raft-engine allocates in advance. Writes to a full
+//! disk use it up.
 //!
 //! Deterministic: the same calls on the same disk give the same bytes.
 //!
@@ -24,8 +28,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
 use tidelog_engine::seeded;
@@ -35,7 +40,7 @@ use tidelog_engine::storage::{
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 use tidelog_wire::lengths::{narrow, wide};
 
-use super::bad_blocks::Salvaged;
+use super::bad_blocks::SalvagedFile;
 use super::engine_error::disk_error;
 use super::sim_record::{Change, decode_record, encode_record};
 use super::values::{load_entries, span_after};
@@ -71,27 +76,27 @@ pub struct SimLog {
     storage: Arc<dyn Storage>,
     path: PathBuf,
     options: SimLogOptions,
-    state: Mutex<State>,
+    state: Mutex<SimLogState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct SimLogState {
     file: Arc<dyn File>,
     end: u64,
     /// A write or sync failed, so the content on disk is unknown.
     fenced: bool,
-    groups: BTreeMap<GroupId, Held>,
+    groups: BTreeMap<GroupId, GroupContent>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Held {
+struct GroupContent {
     entries: VecDeque<Entry>,
     hard_state: HardState,
     install: Option<InstallMark>,
     replica: Option<ReplicaId>,
 }
 
-impl Held {
+impl GroupContent {
     fn span(&self) -> Option<Span> {
         let first = RaftIndex(self.entries.front()?.index);
         let last = RaftIndex(self.entries.back()?.index);
@@ -118,7 +123,7 @@ impl SimLog {
         let path = dir.join(FILE);
         let opened = open_file(storage.as_ref(), &path);
         let (file, bytes) = opened.map_err(|source| disk_error(&path, "open the raft log", source))?;
-        let mut state = State { file, end: 0, fenced: false, groups: BTreeMap::new() };
+        let mut state = SimLogState { file, end: 0, fenced: false, groups: BTreeMap::new() };
         let mut rest: &[u8] = &bytes;
 
         while let Some((changes, used)) = decode_record(Position(state.end), rest) {
@@ -160,13 +165,13 @@ impl SimLog {
         self.storage.sync_dir(parent(&self.path))
     }
 
-    fn locked(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn locked(&self) -> MutexGuard<'_, SimLogState> {
+        self.state.lock()
     }
 
     /// Returns an error if the simulated disk refuses to read the data of the group's replica, or
     /// has damaged it.
-    fn check_disk(&self, group: GroupId, held: &Held) -> Result<(), RaftLogError> {
+    fn check_disk(&self, group: GroupId, held: &GroupContent) -> Result<(), RaftLogError> {
         let replica = held.replica.unwrap_or_default();
         let mark = parent(&self.path).join(format!("group-{group}-{replica}"));
         match self.storage.open(&mark, OpenMode::Read) {
@@ -182,18 +187,18 @@ impl SimLog {
     }
 
     /// The indexes of the entries that the simulator has damaged.
-    fn damaged_entries(&self, group: GroupId, held: &Held) -> Vec<u64> {
+    fn damaged_entries(&self, group: GroupId, held: &GroupContent) -> Vec<u64> {
         let bytes =
             read_whole(self.storage.as_ref(), &self.marks(group, held), FILE_BYTES_MAX).unwrap_or_default();
         bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()
     }
 
-    fn marks(&self, group: GroupId, held: &Held) -> PathBuf {
+    fn marks(&self, group: GroupId, held: &GroupContent) -> PathBuf {
         parent(&self.path).join(format!("entries-{group}-{}", held.replica.unwrap_or_default()))
     }
 
     /// Ends the damage of the entries from `first` on. No entry has the index 0.
-    fn heal(&self, group: GroupId, held: &Held, first: u64) -> io::Result<()> {
+    fn heal(&self, group: GroupId, held: &GroupContent, first: u64) -> io::Result<()> {
         let damaged = self.damaged_entries(group, held);
         let stays = |mark: &u64| mark & !Self::UNREADABLE < first;
         if damaged.iter().all(stays) {
@@ -236,7 +241,7 @@ impl SimLog {
     }
 
     /// Replaces the file by one without the dropped entries.
-    fn rewrite(&self, state: &mut State) -> Result<(), RaftLogError> {
+    fn rewrite(&self, state: &mut SimLogState) -> Result<(), RaftLogError> {
         let changes = state.all();
         let record = match changes.is_empty() {
             // A record without changes does not verify.
@@ -255,7 +260,7 @@ impl SimLog {
         Ok(())
     }
 
-    fn append(&self, state: &mut State, changes: Vec<Change>, sync: bool) -> Result<(), RaftLogError> {
+    fn append(&self, state: &mut SimLogState, changes: Vec<Change>, sync: bool) -> Result<(), RaftLogError> {
         if state.fenced {
             return Err(self.io("write to a fenced log")(ErrorKind::Other.into()));
         }
@@ -301,7 +306,7 @@ fn open_file(storage: &dyn Storage, path: &Path) -> io::Result<(Arc<dyn File>, V
         Err(error) if error.kind() == ErrorKind::NotFound => storage.open(path, OpenMode::CreateNew)?,
         Err(error) => return Err(error),
     };
-    let bytes = Salvaged::read(&file, path, FILE_BYTES_MAX)?.whole()?;
+    let bytes = SalvagedFile::read(&file, path, FILE_BYTES_MAX)?.whole()?;
     Ok((file, bytes))
 }
 
@@ -316,14 +321,15 @@ fn has_entries(changes: &[Change]) -> bool {
     changes.iter().any(|change| matches!(change, Change::Entry(..)))
 }
 
-impl State {
+impl SimLogState {
     fn change(&mut self, change: Change) {
         match change {
             Change::Clear(group) => {
                 if let Some(held) = self.groups.remove(&group)
                     && held.replica.is_some()
                 {
-                    self.groups.insert(group, Held { replica: held.replica, ..Held::default() });
+                    self.groups
+                        .insert(group, GroupContent { replica: held.replica, ..GroupContent::default() });
                 }
             }
             Change::Replica(group, replica) => self.groups.entry(group).or_default().replica = Some(replica),
@@ -381,7 +387,7 @@ impl RaftLog for SimLog {
             let held = match spans.get(&write.group) {
                 _ if write.clear => None,
                 Some(span) => *span,
-                None => state.groups.get(&write.group).and_then(Held::span),
+                None => state.groups.get(&write.group).and_then(GroupContent::span),
             };
             spans.insert(write.group, span_after(write.group, held, &write.entries)?);
             changes.extend(changes_of(write));
@@ -392,6 +398,11 @@ impl RaftLog for SimLog {
         }
 
         self.append(&mut state, changes, sync)?;
+        debug_assert!(
+            spans.iter().all(|(group, span)| state.groups.get(group).and_then(GroupContent::span) == *span),
+            "a write leaves each group with the entries that the check for gaps has assumed"
+        );
+
         for (group, first) in replaced {
             if let Some(Err(error)) = state.groups.get(&group).map(|held| self.heal(group, held, first)) {
                 tracing::warn!(%group, %error, "replaced entries stay damaged");
@@ -465,7 +476,7 @@ impl RaftLog for SimLog {
 
     fn compact(&self, group: GroupId, first_kept: RaftIndex) -> Result<(), RaftLogError> {
         let mut state = self.locked();
-        match state.groups.get(&group).and_then(Held::span) {
+        match state.groups.get(&group).and_then(GroupContent::span) {
             Some(span) if first_kept > span.first => {
                 self.append(&mut state, vec![Change::Compact(group, first_kept.min(span.last))], false)
             }
@@ -480,7 +491,7 @@ impl RaftLog for SimLog {
         }
 
         self.rewrite(&mut state)?;
-        let large = |held: &&Held| !held.entries.is_empty();
+        let large = |held: &&GroupContent| !held.entries.is_empty();
         if state.end < self.options.rewrite_bytes {
             return Ok(Vec::new());
         }

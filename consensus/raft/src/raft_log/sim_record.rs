@@ -1,4 +1,7 @@
-//! A record of the simulated raft log: the changes of one write, with one checksum.
+//! The format of a record in the simulator's raft log.
+//!
+//! After a crash, a write must exist completely or not at all. So one record has all changes of a write, with
+//! one checksum.
 //!
 //! | at | size | field  | meaning                                                        |
 //! |---:|-----:|--------|----------------------------------------------------------------|

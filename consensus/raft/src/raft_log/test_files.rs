@@ -13,10 +13,10 @@ use tidelog_engine::storage::{OpenMode, Position, Storage, read_whole};
 
 use super::{AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError};
 
-type Inner = <DefaultFileSystem as FileSystem>::Writer;
+type FileWriter = <DefaultFileSystem as FileSystem>::Writer;
 
 /// An action that runs once, before the next read.
-type Between = Arc<Mutex<Option<Box<dyn FnOnce() + Send>>>>;
+type ReadHook = Arc<Mutex<Option<Box<dyn FnOnce() + Send>>>>;
 
 /// Files of one disk, shared by all clones.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ pub(super) struct TestFiles {
     free: Arc<AtomicUsize>,
     /// Reads fail from this byte on, in all files.
     refused_from: u64,
-    between: Between,
+    between: ReadHook,
 }
 
 impl TestFiles {
@@ -71,10 +71,10 @@ pub(super) fn killed(dir: &Path) -> TempDir {
 }
 
 pub(super) struct Reader {
-    inner: Inner,
+    inner: FileWriter,
     at: u64,
     refused_from: u64,
-    between: Between,
+    between: ReadHook,
 }
 
 impl Read for Reader {
@@ -101,7 +101,7 @@ impl Seek for Reader {
 }
 
 pub(super) struct Writer {
-    inner: Inner,
+    inner: FileWriter,
     free: Arc<AtomicUsize>,
 }
 

@@ -15,9 +15,9 @@ use super::*;
 
 /// Returns every error, and counts the syncs.
 #[derive(Debug, Default)]
-struct CountSyncs(AtomicU64);
+struct SyncCounter(AtomicU64);
 
-impl SyncPolicy for CountSyncs {
+impl SyncPolicy for SyncCounter {
     fn run(&self, _path: &Path, sync: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
         self.0.fetch_add(1, Ordering::Relaxed);
         sync()
@@ -33,7 +33,7 @@ pub(super) const SMALL: EngineLogOptions = EngineLogOptions {
 };
 
 pub(super) fn open_engine(dir: &Path) -> EngineLog {
-    open_engine_with(dir, Arc::new(CountSyncs::default()))
+    open_engine_with(dir, Arc::new(SyncCounter::default()))
 }
 
 pub(super) fn open_engine_with(dir: &Path, policy: Arc<dyn SyncPolicy>) -> EngineLog {
@@ -277,8 +277,8 @@ fn a_limit_in_bytes_still_gives_one_entry() {
 #[test]
 fn a_sync_without_writes_reaches_the_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let syncs = Arc::new(CountSyncs::default());
-    let policy: Arc<dyn SyncPolicy> = Arc::<CountSyncs>::clone(&syncs);
+    let syncs = Arc::new(SyncCounter::default());
+    let policy: Arc<dyn SyncPolicy> = Arc::<SyncCounter>::clone(&syncs);
     let log = EngineLog::open(Arc::new(OsStorage), &dir.path().join("raft"), SMALL, policy).unwrap();
     let before = syncs.0.load(Ordering::Relaxed);
     log.write(&[], true).unwrap();
@@ -290,8 +290,8 @@ fn a_sync_without_writes_reaches_the_disk() {
 fn opening_syncs_what_it_keeps() {
     let dir = tempfile::tempdir().unwrap();
     drop(open_engine(dir.path()));
-    let syncs = Arc::new(CountSyncs::default());
-    let policy: Arc<dyn SyncPolicy> = Arc::<CountSyncs>::clone(&syncs);
+    let syncs = Arc::new(SyncCounter::default());
+    let policy: Arc<dyn SyncPolicy> = Arc::<SyncCounter>::clone(&syncs);
     let log = EngineLog::open(Arc::new(OsStorage), &dir.path().join("raft"), SMALL, policy).unwrap();
     assert!(syncs.0.load(Ordering::Relaxed) >= 3, "both files opened for writing, then the marker");
     drop(log);
@@ -325,7 +325,7 @@ fn prefilled_files_take_the_first_write() {
     let dir = tempfile::tempdir().unwrap();
     let options = EngineLogOptions { prefill_bytes: 16 << 10, ..SMALL };
     let open = || {
-        let policy = Arc::new(CountSyncs::default());
+        let policy = Arc::new(SyncCounter::default());
         EngineLog::open(Arc::new(OsStorage), &dir.path().join("raft"), options, policy).unwrap()
     };
     let log = open();
@@ -355,7 +355,7 @@ fn damage_in_an_older_file_is_reported_not_cut() {
         Arc::new(OsStorage),
         &dir.path().join("raft"),
         SMALL,
-        Arc::new(CountSyncs::default()),
+        Arc::new(SyncCounter::default()),
     );
 
     match opened {
@@ -410,17 +410,17 @@ fn a_purge_deletes_files_and_names_the_group_that_keeps_others() {
 #[test]
 fn a_log_whose_syncs_fail_is_closed_without_a_panic() {
     #[derive(Debug, Default)]
-    struct Failing(std::sync::atomic::AtomicBool);
+    struct FailingSyncs(std::sync::atomic::AtomicBool);
 
-    impl SyncPolicy for Failing {
+    impl SyncPolicy for FailingSyncs {
         fn run(&self, _path: &Path, sync: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
             if self.0.load(Ordering::Relaxed) { Err(io::Error::other("the disk has failed")) } else { sync() }
         }
     }
 
     let dir = tempfile::tempdir().unwrap();
-    let policy = Arc::new(Failing::default());
-    let log = open_engine_with(dir.path(), Arc::<Failing>::clone(&policy));
+    let policy = Arc::new(FailingSyncs::default());
+    let log = open_engine_with(dir.path(), Arc::<FailingSyncs>::clone(&policy));
 
     policy.0.store(true, Ordering::Relaxed);
     drop(log);

@@ -1,23 +1,25 @@
-//! Decides whether raft-engine may truncate a file while it opens: torn tail, or damage to synced
-//! data.
+//! Decides whether raft-engine may truncate a file while it opens. raft-engine stores the raft log as a series
+//! of atomic writes, its *batches*.
 //!
-//! In its newest file raft-engine treats the first bytes that do not verify as the start of a torn
-//! tail, and truncates the file there. A flipped bit in the middle of the file would silently
-//! remove acknowledged entries. Three facts distinguish torn tails from damage:
+//! A crash can leave unsynced bytes that do not verify: a **torn tail**, which is safe to cut off.
+//! raft-engine treats the first bad bytes in its newest file as a torn tail, and truncates the file there. So
+//! a flipped bit in the middle of the file would silently remove acknowledged entries. Three facts
+//! distinguish a torn tail from damage to synced data:
 //! - Batches with entries are written one at a time, and each is synced before the next is written
-//!   (`super::engine_log` holds a lock). If **two** batches with entries follow the bad bytes, the
-//!   first of them was synced before the second was written, together with everything before it. A
-//!   crash destroys only unsynced data, so the bad bytes are damage.
-//! - A summary is written right after a sync (`super::engine_log`). So bad bytes before it are damage.
-//! - raft-engine syncs a file before it creates the next. So only the newest file can have a torn
-//!   tail.
+//!   (`super::engine_log` holds a lock). If **two** batches with entries follow the bad bytes, the first
+//!   batch was synced before the second was written, together with everything before it. A crash destroys
+//!   only unsynced data, so the bad bytes are damage.
+//! - A summary, the batch that repeats the values of all raft groups, is written right after a sync
+//!   (`super::engine_log`). So bad bytes before a summary are damage.
+//! - raft-engine syncs a file before it creates the next file. So only the newest file can have a torn tail.
 //!
-//! One batch with entries after the bad bytes proves nothing. Smaller batches before it are not
+//! One batch with entries after the bad bytes proves nothing. Batches without entries before it may not be
 //! synced, and pages reach the disk in any order.
 //!
-//! Old batches after the end of a reused file do not count, because each batch is signed with the
-//! number of its file. Only an interrupted first file has unsigned batches, and such a file is
-//! never reused. The rewrite queue is not checked: lost data there shows as a gap.
+//! Old batches after the end of a reused file do not count, because each batch is signed with the number of its
+//! file. Only a first file whose creation was interrupted has unsigned batches, and such a file is never
+//! reused. The *rewrite queue*, the files into which raft-engine copies old entries, is not checked: lost data
+//! there shows as a gap in the entries.
 //!
 //! Not detected: damage in the last batch with entries, or between the last two, unless a checkpoint has
 //! written a summary since.
@@ -30,7 +32,7 @@ use crc_fast::CrcAlgorithm;
 use tidelog_engine::storage::{OpenMode, Storage, replace_file};
 use tidelog_wire::limits::MIB;
 
-use super::bad_blocks::Salvaged;
+use super::bad_blocks::SalvagedFile;
 
 /// Length of a batch header: length and compression, then the position of the items. Big-endian.
 const HEAD: usize = 16;
@@ -100,8 +102,8 @@ impl SummaryMark {
     /// Reads the mark of the log in `dir`. If it has no readable one, `secret` becomes its mark, durably.
     pub(super) fn of(storage: &dyn Storage, dir: &Path, secret: Option<u64>) -> io::Result<Self> {
         let path = dir.join("summary-mark");
-        let read = storage.open(&path, OpenMode::Read).and_then(|file| Salvaged::read(&file, &path, 8));
-        let intact = |salvaged: Salvaged| <[u8; 8]>::try_from(salvaged.whole().ok()?).ok();
+        let read = storage.open(&path, OpenMode::Read).and_then(|file| SalvagedFile::read(&file, &path, 8));
+        let intact = |salvaged: SalvagedFile| <[u8; 8]>::try_from(salvaged.whole().ok()?).ok();
         match read.map(intact) {
             Ok(Some(mark)) => return Ok(Self(Some(mark))),
             Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::FileTooLarge) => {

@@ -1,7 +1,8 @@
-//! Encoding of the small values that both raft logs store beside the entries, and their common
-//! checks.
+//! Code that the raft logs of the server and of the simulator share.
 //!
-//! These bytes have no checksum of their own, because both raft logs store them with one.
+//! Both raft logs must behave alike. So they use the same checks of entries, and the same encoding of the small
+//! values beside the entries, such as raft's hard state (term, vote and commit index). These values have no
+//! checksum of their own, because both raft logs store them with a checksum.
 
 use std::borrow::Borrow;
 use std::path::Path;
@@ -128,11 +129,11 @@ pub(super) fn span_after(
     Ok(Some(Span { first: RaftIndex(oldest), last: RaftIndex(last) }))
 }
 
-/// Reads the entries in the span of `log`, and adds their terms. If some do not verify, the span then
-/// begins after the last of them.
+/// Reads the entries in the span of `log`, and adds their terms. If some entries do not verify or cannot be
+/// read, the span then begins after the last of them.
 ///
 /// # Errors
-/// The disk refuses a read, or the entries are out of order.
+/// The entries are out of order, or a read fails for another reason than damage or a refusal of the disk.
 pub(super) fn load_entries<E: Borrow<Entry>>(
     log: &mut GroupLog,
     path: &Path,
@@ -146,7 +147,7 @@ pub(super) fn load_entries<E: Borrow<Entry>>(
         let index = RaftIndex(next);
         match read(index) {
             Ok(entry) => note_entry(log, index, entry.borrow()).map_err(|(expected, found)| {
-                let place = format!("group {group}, entry {index}");
+                let place = format!("raft group {group}, entry {index}");
                 RaftLogError::Damaged { path: path.to_path_buf(), place, expected, found }
             })?,
             Err(error) if error.needs_repair() => {
@@ -172,6 +173,8 @@ pub(super) fn load_entries<E: Borrow<Entry>>(
         let Some(after) = next.checked_add(1) else { break };
         next = after;
     }
+
+    log.assert_consistent();
     Ok(())
 }
 

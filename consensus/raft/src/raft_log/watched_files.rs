@@ -1,31 +1,38 @@
 //! A wrapper around raft-engine's files that adds missing safety checks.
 //!
+//! raft-engine is the library that stores the raft log, as a series of atomic writes (*batches*). Alone, it
+//! could lose synced data after a failed sync, a read error or a power cut. It does its file operations through
+//! a trait, so this wrapper can add the following rules without changing raft-engine:
+//!
 //! 1. A failed sync goes to a [`SyncPolicy`]. In a server it ends the process: the kernel may have
 //!    marked lost pages as clean, so going on would acknowledge lost data.
 //! 2. After a creation, rename or removal the directory is synced. A file opened for writing is
 //!    synced first, so that recovery reads only data that survives a power cut. While the log opens,
 //!    its last batches are written again before that, because their sync may have failed.
-//! 3. While the log opens, only bytes that were read can show a torn tail (`super::bad_blocks`). raft-engine
-//!    would treat any error at the end of its newest file as one.
+//! 3. While the log opens, a read error never leads to a truncation (`super::bad_blocks`). raft-engine would
+//!    take any error at the end of its newest file for a torn tail, that is, for unsynced bytes that a crash
+//!    has left.
 //! 4. While the log opens, synced data is not truncated (`super::torn_tail`).
-//! 5. Each batch in the rewrite queue is synced. raft-engine syncs once after several batches, but
-//!    checks only the entries of the last one at a start. A power cut could leave torn batches
-//!    before it.
+//! 5. Each batch is synced in the *rewrite queue*, the files into which raft-engine copies old entries.
+//!    raft-engine syncs once after several batches, but checks only the entries of the last batch at a start. A
+//!    power cut could leave torn batches before it.
 //! 6. A sync succeeds only if the file is still at its path, and not cut short (`super::placed`).
 //! 7. If the process has no free file descriptor, it closes idle segment files and retries.
 //! 8. Long writes are split ([`PIECE_BYTES_MAX`]). Otherwise later short writes would be several
 //!    times slower.
 //! 9. A long batch reaches the disk while it is still being written (`super::early_syncs`).
-//! 10. The space behind the last batch can be given to a full disk ([`Tail`]).
+//! 10. If the disk is full, the space that raft-engine has allocated behind the last batch can be freed
+//!     ([`Tail`]).
 //!
 //! Not here: the use and tuning of the log (`super::engine_log`).
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use tidelog_engine::storage::salvage::Salvage;
 use tidelog_engine::storage::{File, OpenMode, Position, Storage, is_gone, parent, with_handle, write_again};
@@ -33,7 +40,7 @@ use tidelog_wire::lengths::{narrow, wide};
 
 use super::bad_blocks::{BadBlocks, SalvagingReader};
 use super::early_syncs::{self, EarlySyncs};
-use super::placed::{NotInPlace, Placed, Truncated};
+use super::placed::{NotInPlace, PlacedFile, Truncated};
 use super::torn_tail::{
     FileNumber, Queue, SummaryMark, TAIL_BYTES_MAX, deciding_bytes, empty_batch_behind, unproven, was_synced,
 };
@@ -121,17 +128,17 @@ pub fn sync_failed(path: &Path, error: &io::Error) -> String {
 
 /// State of one opening of the log.
 #[derive(Debug)]
-pub(super) struct Opening {
+pub(super) struct OpeningState {
     newest: Option<FileNumber>,
     mark: SummaryMark,
     opened: AtomicBool,
-    lost: Mutex<Option<Lost>>,
+    lost: Mutex<Option<SyncedDataLoss>>,
     pub(super) bad_blocks: Arc<BadBlocks>,
 }
 
 /// Synced data that raft-engine would have removed.
 #[derive(Clone, Debug)]
-pub(super) struct Lost {
+pub(super) struct SyncedDataLoss {
     pub(super) path: PathBuf,
     /// Its description.
     pub(super) found: String,
@@ -139,7 +146,7 @@ pub(super) struct Lost {
     pub(super) empty_batch: Option<(u64, Vec<u8>)>,
 }
 
-impl Opening {
+impl OpeningState {
     /// Starts an opening of the log in `dir`.
     pub(super) fn of(storage: &dyn Storage, dir: &Path, mark: SummaryMark) -> io::Result<Self> {
         let names = storage.list(dir)?;
@@ -159,8 +166,8 @@ impl Opening {
     }
 
     /// The first synced data that raft-engine would have removed.
-    pub(super) fn lost(&self) -> Option<Lost> {
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn lost(&self) -> Option<SyncedDataLoss> {
+        self.lost.lock().clone()
     }
 
     fn is_under_way(&self) -> bool {
@@ -186,8 +193,8 @@ impl Opening {
         let found = format!("{name} does not verify at byte {at}, which was synced: {why}");
         let empty_batch = empty_batch_behind(tail, file)
             .and_then(|(length, empty)| Some((u64::try_from(at.checked_add(length)?).ok()?, empty)));
-        let lost = Lost { path: path.to_path_buf(), found: found.clone(), empty_batch };
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(lost);
+        let lost = SyncedDataLoss { path: path.to_path_buf(), found: found.clone(), empty_batch };
+        self.lost.lock().get_or_insert(lost);
         Err(io::Error::other(found))
     }
 }
@@ -202,12 +209,12 @@ pub(super) struct Tail<H>(Mutex<Option<(Arc<H>, u64)>>);
 
 impl<H: Handle> Tail<H> {
     fn begins_at(&self, file: &Arc<H>, position: u64) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((Arc::clone(file), position));
+        *self.0.lock() = Some((Arc::clone(file), position));
     }
 
     /// Frees that space. Later writes extend the file again. No write may be under way.
     pub(super) fn cut(&self) -> io::Result<()> {
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let last = self.0.lock().take();
         last.map_or(Ok(()), |(file, end)| file.truncate(usize::try_from(end).map_err(io::Error::other)?))
     }
 }
@@ -218,7 +225,7 @@ pub(super) struct WatchedFiles<F: FileSystem> {
     /// Used to sync directories, which raft-engine's own trait cannot do.
     storage: Arc<dyn Storage>,
     policy: Arc<dyn SyncPolicy>,
-    opening: Arc<Opening>,
+    opening: Arc<OpeningState>,
     early_syncs: early_syncs::Requests,
     pub(super) tail: Arc<Tail<WatchedHandle<F>>>,
 }
@@ -232,7 +239,7 @@ impl<F: FileSystem> WatchedFiles<F> {
         files: Arc<F>,
         storage: Arc<dyn Storage>,
         policy: Arc<dyn SyncPolicy>,
-        opening: Arc<Opening>,
+        opening: Arc<OpeningState>,
     ) -> io::Result<Self> {
         let tail = Arc::new(Tail(Mutex::new(None)));
         Ok(Self { files, storage, policy, opening, early_syncs: early_syncs::start()?, tail })
@@ -243,7 +250,7 @@ impl<F: FileSystem> WatchedFiles<F> {
         let files = Arc::clone(&self.files);
         let inner = Arc::new(inner);
         let policy = Arc::clone(&self.policy);
-        let placed = Arc::new(Placed::at(&self.storage, path));
+        let placed = Arc::new(PlacedFile::at(&self.storage, path));
         WatchedHandle { files, inner, path: path.to_path_buf(), placed, policy, refusal }
     }
 
@@ -283,7 +290,7 @@ pub(super) struct WatchedHandle<F: FileSystem> {
     files: Arc<F>,
     inner: Arc<F::Handle>,
     path: PathBuf,
-    placed: Arc<Placed>,
+    placed: Arc<PlacedFile>,
     policy: Arc<dyn SyncPolicy>,
     refusal: Refusal,
 }
@@ -319,19 +326,19 @@ impl<F: FileSystem> WatchedHandle<F> {
 /// The first read error of a file while the log opens, other than a bad block.
 #[derive(Clone)]
 struct Refusal {
-    opening: Arc<Opening>,
+    opening: Arc<OpeningState>,
     said: Arc<Mutex<Option<String>>>,
 }
 
 impl Refusal {
     fn note(&self, error: &io::Error) {
         if error.kind() != ErrorKind::Interrupted && self.opening.is_under_way() {
-            self.said.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error.to_string());
+            self.said.lock().get_or_insert(error.to_string());
         }
     }
 
     fn check(&self) -> io::Result<()> {
-        match self.said.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
+        match self.said.lock().as_ref() {
             None => Ok(()),
             Some(said) => Err(io::Error::other(format!("not truncated because a read failed: {said}"))),
         }
@@ -388,7 +395,7 @@ const PIECE_BYTES_MAX: usize = 64 << 10;
 /// Writes to one file in pieces.
 pub(super) struct PieceWriter<W, H> {
     inner: W,
-    placed: Arc<Placed>,
+    placed: Arc<PlacedFile>,
     /// The file, if each write to it must be synced.
     synced: Option<Arc<H>>,
     /// The file, if it gets new batches.
@@ -555,7 +562,7 @@ mod tests {
         let path = PathBuf::from("/file");
         let file = disk.storage().open(&path, OpenMode::CreateNew).unwrap();
         let (requests, due) = crossbeam_channel::bounded(1);
-        let placed = Arc::new(Placed::at(&disk.storage(), &path));
+        let placed = Arc::new(PlacedFile::at(&disk.storage(), &path));
         let early_syncs = EarlySyncs { storage: disk.storage(), path, requests, file: Some(file) };
         (
             PieceWriter {
@@ -573,11 +580,11 @@ mod tests {
 
     /// Paths of all synced files.
     #[derive(Debug, Default)]
-    struct Synced(Mutex<Vec<PathBuf>>);
+    struct SyncedPaths(Mutex<Vec<PathBuf>>);
 
-    impl SyncPolicy for Synced {
+    impl SyncPolicy for SyncedPaths {
         fn run(&self, path: &Path, sync: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
-            self.0.lock().unwrap().push(path.to_path_buf());
+            self.0.lock().push(path.to_path_buf());
             sync()
         }
     }
@@ -608,17 +615,17 @@ mod tests {
     #[test]
     fn each_batch_of_the_rewrite_queue_is_synced() {
         let dir = tempfile::tempdir().unwrap();
-        let policy = Arc::new(Synced::default());
+        let policy = Arc::new(SyncedPaths::default());
         let storage = Arc::new(OsStorage);
-        let synced = Arc::<Synced>::clone(&policy);
-        let opening = Arc::new(Opening::of(storage.as_ref(), dir.path(), SummaryMark(None)).unwrap());
+        let synced = Arc::<SyncedPaths>::clone(&policy);
+        let opening = Arc::new(OpeningState::of(storage.as_ref(), dir.path(), SummaryMark(None)).unwrap());
         let files = WatchedFiles::new(Arc::new(DefaultFileSystem), storage, policy, opening).unwrap();
         let syncs = |name: &str| {
             let path = dir.path().join(name);
             let mut writer = files.new_writer(Arc::new(files.create(&path).unwrap())).unwrap();
             writer.write_all(&vec![0; 2 * PIECE_BYTES_MAX]).unwrap();
             writer.write_all(&[0; 1200]).unwrap();
-            synced.0.lock().unwrap().iter().filter(|synced| **synced == path).count()
+            synced.0.lock().iter().filter(|synced| **synced == path).count()
         };
         assert_eq!((syncs("0000000000000001.rewrite"), syncs("0000000000000001.raftlog")), (2, 0));
     }

@@ -16,13 +16,13 @@ use crate::raft_log::RaftLogError;
 pub enum SnapshotError {
     /// The received bytes are not a usable manifest.
     #[error(
-        "E1230 group {group}: the snapshot manifest {digest:016x} is unusable: {fault}; it is requested again \
+        "E1230 raft group {group}: the snapshot manifest {digest:016x} is unusable: {fault}; it is requested again \
          automatically"
     )]
     Manifest { group: GroupId, digest: u64, fault: ManifestFault },
     /// A fetched file does not match the manifest.
     #[error(
-        "E1231 log {log}: segment {base} does not match the snapshot manifest: {found}; it is fetched from another node \
+        "E1231 {log:#}: segment {base} does not match the snapshot manifest: {found}; it is fetched from another node \
          automatically: if this repeats, check the disks of the other nodes"
     )]
     Unverified { log: LogId, base: Offset, found: String },
@@ -38,34 +38,34 @@ pub enum SnapshotError {
     SyncFailed { path: PathBuf, source: io::Error },
     /// The disk has too little free space for the missing files.
     #[error(
-        "E1233 group {group}: the snapshot needs {needed} bytes of free disk space, {free} are available: free disk \
+        "E1233 raft group {group}: the snapshot needs {needed} bytes of free disk space, {free} are available: free disk \
          space; it is retried automatically"
     )]
     DiskFull { group: GroupId, needed: u64, free: u64 },
     /// No node sent anything in several rounds.
     #[error(
-        "E1234 group {group}: cannot fetch the snapshot: {attempts} rounds over all nodes without progress, last error: \
+        "E1234 raft group {group}: cannot fetch the snapshot: {attempts} rounds over all nodes without progress, last error: \
          {last}; the fetched bytes are kept, and the fetch continues when the leader requests it again"
     )]
     GaveUp { group: GroupId, attempts: u32, last: String },
     /// A file of this node does not match its own checkpoint.
-    #[error("E1235 log {log}: cannot export segment {base} for a snapshot: {found}; check this node's disk")]
+    #[error("E1235 {log:#}: cannot export segment {base} for a snapshot: {found}; check this node's disk")]
     NotExportable { log: LogId, base: Offset, found: String },
     /// Staging lacks a file of a started installation.
     #[error(
-        "E1237 group {group}: the installation of snapshot {digest:016x} has started, but {missing} is neither in staging \
+        "E1237 raft group {group}: the installation of snapshot {digest:016x} has started, but {missing} is neither in staging \
          nor in place; this replica is halted: keep the data directory; the cluster creates a new replica here and copies \
          the data from the others"
     )]
     StagingLost { group: GroupId, digest: u64, missing: String },
     /// This node has no such snapshot to export now.
     #[error(
-        "E1243 group {group}: this node cannot export the snapshot: {reason}; it is requested again automatically"
+        "E1243 raft group {group}: this node cannot export the snapshot: {reason}; it is requested again automatically"
     )]
     Unavailable { group: GroupId, reason: &'static str },
     /// Another node sent a manifest that was not requested.
     #[error(
-        "E1244 group {group}: node {node} sent a manifest for another group or an older checkpoint; it is requested from \
+        "E1244 raft group {group}: node {node} sent a manifest for another group or an older checkpoint; it is requested from \
          another node automatically"
     )]
     WrongManifest { group: GroupId, node: NodeId },
@@ -77,7 +77,7 @@ pub enum SnapshotError {
     Unread(RaftLogError),
     /// The checkpoint could not be written, or a file could not be moved into its log.
     #[error(
-        "E1238 group {group}: cannot install the snapshot: {message}; it is retried automatically: check the disk"
+        "E1238 raft group {group}: cannot install the snapshot: {message}; it is retried automatically: check the disk"
     )]
     Adopt { group: GroupId, message: String },
 }

@@ -1,29 +1,33 @@
-//! Exports of snapshots: the manifest of the newest checkpoint, and the files that it lists.
+//! Offers a snapshot to other nodes, and serves its files.
 //!
-//! A manifest is built from a kept checkpoint, so its files exist. The caller passes a pin of the
-//! engine that keeps them during the export. An export ends if no node has fetched new bytes
-//! for a while, if it is old and the disk is full, or if a newer one of its group replaces it. The core is then told, and
-//! no longer sends its metadata.
+//! A follower may fetch a snapshot for a long time, while retention and compaction remove files on this node.
+//! So an **export** has a *manifest*, which lists the files of a checkpoint, and a *pin*, which keeps the
+//! engine from removing these files. The pinned files take disk space, so an export must also end. It ends if
+//! no node has fetched new bytes for a while, if it is old and the disk is full, or if a newer export of its
+//! raft group replaces it. The raft core is then told, and no longer sends the metadata of this snapshot.
 //!
-//! Bytes that a node fetches again do not keep an export. They may be damaged in a file that only the export
-//! still keeps, and that nobody repairs. The next export lists the current files. So a node that has
-//! lost its staged files may have to continue with that one.
+//! Bytes that a node fetches a second time do not keep an export alive. They may be damaged, in a file that
+//! only the export still keeps and that nobody repairs, and the node would then fetch them forever. The next
+//! export lists the current files instead. The price is that a node that has lost its fetched files may have to
+//! continue with the next export.
 //!
-//! A manifest describes each file by its header and footer. If two replicas have lost those of different segments, neither
-//! could export, and so neither could be repaired. So a manifest may use the description that another node has given.
+//! A manifest describes each file by its header and footer. Suppose that two replicas have each lost the
+//! header or footer of a different segment. Neither replica could export, so neither could be repaired. So a
+//! manifest may use another node's description of a segment.
 //!
-//! A node without an export also serves segments. The segment must match the request in log, base
-//! offset, length and the chain before it. So a follower does not depend on one peer. The follower
-//! verifies the content. A request never contains a path.
+//! A node without an export also serves segments, so that a follower does not depend on one peer. The segment
+//! must match the request in log, base offset, length and the chain (the running hash of the log) before it.
+//! The follower verifies the content. A request never contains a path.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use tidelog_engine::log::compaction::{Compacted, ServedCopy};
+use parking_lot::Mutex;
+use tidelog_engine::log::compaction::{CompactionProgress, ServedCopy};
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
 use tidelog_engine::segment;
 use tidelog_engine::segment::digest::Digest;
@@ -77,7 +81,7 @@ pub fn build_manifest(
     let mut shared = Checkpoint { last_durable: checkpoint.applied, ..checkpoint.clone() };
     for log in &mut shared.logs {
         log.damage.clear();
-        log.compacted = Compacted::default();
+        log.compacted = CompactionProgress::default();
     }
 
     let checkpoint = shared.encode();
@@ -119,7 +123,7 @@ fn list_files(
 
         let is_active = has_active && base == state.active_base;
         let active_length = is_active.then_some(state.active_position.get());
-        let slot = Slot { base, end, chain_end, active_length };
+        let slot = ExpectedSegment { base, end, chain_end, active_length };
         let listed = match slot.describe_own(storage, data_dir, owner) {
             Ok(listed) => listed,
             Err(found) => {
@@ -152,7 +156,7 @@ fn list_files(
 }
 
 /// What the checkpoint and the later segments say about a segment.
-struct Slot {
+struct ExpectedSegment {
     base: Offset,
     end: Offset,
     chain_end: Chain,
@@ -160,7 +164,7 @@ struct Slot {
     active_length: Option<u64>,
 }
 
-impl Slot {
+impl ExpectedSegment {
     /// Describes this node's file. An error says what is wrong with it.
     fn describe_own(
         &self,
@@ -222,10 +226,6 @@ struct Progress {
     reached: BTreeMap<NodeId, (usize, u64)>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Exports {
     /// Starts without exports.
     #[must_use]
@@ -241,7 +241,7 @@ impl Exports {
         let checkpoint = manifest.checkpoint().ok()?;
         let bytes = manifest.encode();
         let manifest_bytes = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        let mut exports = locked(&self.exports);
+        let mut exports = self.exports.lock();
         let others = exports.iter().filter(|(group, _)| **group != manifest.group);
         let held = others.map(|(_, export)| export.manifest.file_bytes()).fold(0, u64::saturating_add);
         let held = held.saturating_add(manifest.file_bytes());
@@ -271,7 +271,7 @@ impl Exports {
     /// [`Input::SnapshotWithdrawn`](crate::core::Input).
     pub fn expire(&self, now_ms: u64) -> Vec<(GroupId, EntryId)> {
         self.now_ms.store(now_ms, Ordering::Relaxed);
-        self.end_if(|export| now_ms.saturating_sub(locked(&export.progress).at_ms) > IDLE_MS_MAX)
+        self.end_if(|export| now_ms.saturating_sub(export.progress.lock().at_ms) > IDLE_MS_MAX)
     }
 
     /// For a full disk: ends the old exports, which may keep removed files. Returns them as [`Exports::expire`] does.
@@ -281,20 +281,20 @@ impl Exports {
     }
 
     fn end_if(&self, over: impl Fn(&Export) -> bool) -> Vec<(GroupId, EntryId)> {
-        let mut exports = locked(&self.exports);
+        let mut exports = self.exports.lock();
         let over = exports.extract_if(.., |_, export| over(export));
         over.map(|(group, export)| (group, export.manifest.snapshot)).collect()
     }
 
     /// Ends the export of the group now. Returns its last entry, as [`Exports::expire`] does.
     pub fn withdraw(&self, group: GroupId) -> Option<EntryId> {
-        let export = locked(&self.exports).remove(&group)?;
+        let export = self.exports.lock().remove(&group)?;
         Some(export.manifest.snapshot)
     }
 
     /// The exported manifest, if it contains at least this entry.
     fn newest(&self, group: GroupId, at_least: RaftIndex) -> Option<Bytes> {
-        let exports = locked(&self.exports);
+        let exports = self.exports.lock();
         let newest = exports.get(&group).filter(|export| export.manifest.snapshot.index >= at_least)?;
         Some(newest.bytes.clone())
     }
@@ -310,7 +310,7 @@ impl Exports {
         if length < asked.length {
             return Err(refuse(format!("this replica has {length} of {} bytes", asked.length)));
         }
-        Ok(Box::new(Prefix { file, total: asked.length, kept: None }))
+        Ok(Box::new(FilePrefix { file, total: asked.length, kept: None }))
     }
 }
 
@@ -318,29 +318,31 @@ impl BulkSource for Exports {
     fn open(&self, peer: NodeId, request: Bytes) -> Result<Box<dyn BulkObject>, ServeError> {
         let request = SnapshotRequest::decode(&request)?;
         let unavailable = |reason| SnapshotError::Unavailable { group: request.group, reason };
-        let kept = locked(&self.exports)
-            .get(&request.group)
-            .filter(|export| export.digest == request.digest)
-            .map(|export| {
-                let progress = Arc::clone(&export.progress);
-                let now_ms = Arc::clone(&self.now_ms);
-                let kept = Kept { progress, now_ms, peer, _pin: Arc::clone(&export.pin) };
-                kept.reach((0, 0));
-                (Arc::clone(&export.manifest), export.bytes.clone(), kept)
-            });
+        let kept =
+            self.exports.lock().get(&request.group).filter(|export| export.digest == request.digest).map(
+                |export| {
+                    let progress = Arc::clone(&export.progress);
+                    let now_ms = Arc::clone(&self.now_ms);
+                    let kept = ExportLease { progress, now_ms, peer, _pin: Arc::clone(&export.pin) };
+                    kept.reach((0, 0));
+                    (Arc::clone(&export.manifest), export.bytes.clone(), kept)
+                },
+            );
 
         let (log, asked) = match (request.part, &kept) {
-            (SnapshotPart::Manifest, Some((_, bytes, _))) => return Ok(Box::new(Whole(bytes.clone()))),
+            (SnapshotPart::Manifest, Some((_, bytes, _))) => {
+                return Ok(Box::new(MemoryObject(bytes.clone())));
+            }
             (SnapshotPart::Manifest, None) => {
                 let staging = Staging::new(Arc::clone(&self.storage), &self.data_dir, request.group);
                 let staged = staging.manifest(request.digest)?;
                 let (_, bytes) = staged.ok_or_else(|| unavailable("its export has ended"))?;
-                return Ok(Box::new(Whole(bytes)));
+                return Ok(Box::new(MemoryObject(bytes)));
             }
             (SnapshotPart::Newest, _) => {
                 let newest = self.newest(request.group, RaftIndex(request.digest));
                 let newest = newest.ok_or_else(|| unavailable("no checkpoint is new enough"))?;
-                return Ok(Box::new(Whole(newest)));
+                return Ok(Box::new(MemoryObject(newest)));
             }
             (SnapshotPart::File { log, file }, _) => (log, file),
             (SnapshotPart::Description { log, base }, _) => {
@@ -348,7 +350,7 @@ impl BulkSource for Exports {
                 let described = file.and_then(|file| describe(&*file, log));
                 let described =
                     described.ok_or_else(|| unavailable("the segment has no valid header here"))?;
-                return Ok(Box::new(Whole(described.to_bytes())));
+                return Ok(Box::new(MemoryObject(described.to_bytes())));
             }
             (SnapshotPart::Copy { .. }, _) => {
                 return Err(unavailable("the segment is not sealed here").into());
@@ -365,7 +367,7 @@ impl BulkSource for Exports {
 
         let path = place(&self.data_dir, log, asked.base);
         let file = open(&*self.storage, &path).map_err(super::error::io(&path, "open the segment"))?;
-        Ok(Box::new(Prefix { file, total: asked.length, kept: listed }))
+        Ok(Box::new(FilePrefix { file, total: asked.length, kept: listed }))
     }
 }
 
@@ -380,9 +382,9 @@ impl BulkObject for ServedCopy {
 }
 
 /// An object in memory.
-struct Whole(Bytes);
+struct MemoryObject(Bytes);
 
-impl BulkObject for Whole {
+impl BulkObject for MemoryObject {
     fn total(&self) -> u64 {
         u64::try_from(self.0.len()).unwrap_or(u64::MAX)
     }
@@ -395,16 +397,16 @@ impl BulkObject for Whole {
 }
 
 /// Keeps an export alive while a node reads new bytes.
-struct Kept {
+struct ExportLease {
     progress: Arc<Mutex<Progress>>,
     peer: NodeId,
     now_ms: Arc<AtomicU64>,
     _pin: Arc<dyn Send + Sync>,
 }
 
-impl Kept {
+impl ExportLease {
     fn reach(&self, end: (usize, u64)) {
-        let mut progress = locked(&self.progress);
+        let mut progress = self.progress.lock();
         if progress.reached.get(&self.peer).is_none_or(|reached| *reached < end) {
             progress.reached.insert(self.peer, end);
             progress.at_ms = self.now_ms.load(Ordering::Relaxed);
@@ -413,14 +415,14 @@ impl Kept {
 }
 
 /// The first bytes of a file. The file is open, so it stays readable even after it is unlinked.
-struct Prefix {
+struct FilePrefix {
     file: Arc<dyn File>,
     total: u64,
     /// The export that lists the file, if any, and the place of the file in its manifest.
-    kept: Option<(Kept, usize)>,
+    kept: Option<(ExportLease, usize)>,
 }
 
-impl BulkObject for Prefix {
+impl BulkObject for FilePrefix {
     fn total(&self) -> u64 {
         self.total
     }

@@ -1,21 +1,26 @@
-//! Fetches a snapshot into staging and verifies it. Changes nothing else.
+//! Fetches a snapshot into the staging directory and verifies it. Changes nothing else.
+//!
+//! A snapshot is a checkpoint and the segment files that its *manifest* lists. The *staging* directory holds
+//! these files until they are installed. A snapshot may be large, a transfer may break, and the sender's copy
+//! may be damaged. So a fetch continues where it has stopped, verifies each file, and can change to another
+//! node.
 //!
 //! The fetch is a state machine without network access. [`Fetcher::next_step`] returns the next
 //! request. The caller passes the received bytes to [`Fetcher::arrived`] and the end of the
-//! transfer to [`Fetcher::ended`], until `next_step` returns [`Next::Staged`]. Files are accessed
+//! transfer to [`Fetcher::ended`], until `next_step` returns [`FetchStep::Staged`]. Files are accessed
 //! through the engine's storage trait.
 //!
 //! For each file of the manifest, in order: local copies are reused (`super::reuse`), and only the
 //! rest is fetched, from any node that has it (`super::sources`).
 //!
-//! A fetched file is complete only after its chain was verified and the file was synced and
-//! renamed. If it is invalid, it is truncated to its valid first part, and the rest is fetched from
-//! another node. This is repeated while the valid part grows. So a file that every node has damaged
-//! in another place is put together from all of them. If the valid part does not grow, the whole file
-//! is fetched from one node after the other, without local data. After that the fetch fails.
+//! A fetched file is complete only after its chain (the running hash of its records) was verified and the file
+//! was synced and renamed. An invalid file is truncated to its valid first part, and the rest is fetched from
+//! another node. This is repeated while the valid part grows. So even if each node has damage in a different
+//! place of the file, the fetch gets a whole copy. If the valid part does not grow, the whole file is fetched
+//! from one node after the other, without local data. After that the fetch fails.
 //!
-//! Limits: rounds over all nodes without a byte, attempts per file, and the lengths in the manifest.
-//! In memory: one manifest, and the bytes of one call.
+//! Limits: the rounds over all nodes without a byte, the attempts per file, and the lengths in the manifest.
+//! The memory holds one manifest, and the bytes of one call.
 //!
 //! Not here: whether the disk has space for [`Fetcher::missing_bytes`] (the caller).
 
@@ -38,7 +43,7 @@ use super::reuse::{LocalFile, Part, complete, cut_back, find_local};
 use super::sources::Sources;
 use super::staging::{Kind, Staging};
 use super::verify::{Owner, is_same_sealed};
-use crate::core::FetchSnapshot;
+use crate::core::SnapshotFetch;
 
 /// Maximum number of consecutive rounds over all nodes without a byte.
 const ATTEMPTS_MAX: u32 = 5;
@@ -46,7 +51,7 @@ const ATTEMPTS_MAX: u32 = 5;
 /// The next action of the caller.
 #[derive(Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the comment of `Ask` explains its fields")]
-pub enum Next {
+pub enum FetchStep {
     /// Send `request` to the bulk source of `from`, starting at byte `position`, and pass on the
     /// received bytes. `attempt` is the number of previous rounds without a byte: wait a little
     /// longer after each one.
@@ -59,7 +64,7 @@ pub enum Next {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StagedSnapshot {
     /// The metadata of the snapshot.
-    pub offer: FetchSnapshot,
+    pub offer: SnapshotFetch,
     /// Segments that are used in place. Pin them until the snapshot is installed.
     pub reused: Vec<(LogId, Offset)>,
     /// Bytes received over the network.
@@ -70,7 +75,7 @@ pub struct StagedSnapshot {
 
 /// The end of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum TransferEnd {
     /// The other node sent everything.
     Complete,
     /// The transfer was interrupted or refused.
@@ -82,8 +87,8 @@ pub enum Ended {
 pub struct Fetcher {
     staging: Staging,
     cluster: ClusterId,
-    metadata: FetchSnapshot,
-    state: State,
+    metadata: SnapshotFetch,
+    state: FetchState,
     /// Damaged and obsolete ranges on this disk. Segments that overlap them are fetched, even if the log has
     /// them.
     damage: Vec<(LogId, Range<Offset>)>,
@@ -96,7 +101,7 @@ pub struct Fetcher {
 }
 
 #[derive(Debug)]
-enum State {
+enum FetchState {
     /// The received part of the manifest.
     Manifest(Vec<u8>),
     /// The files.
@@ -131,7 +136,7 @@ impl Fetcher {
         storage: Arc<dyn Storage>,
         data_dir: &Path,
         cluster: ClusterId,
-        metadata: FetchSnapshot,
+        metadata: SnapshotFetch,
     ) -> Result<Self, SnapshotError> {
         let staging = Staging::new(storage, data_dir, metadata.group);
         staging.make()?;
@@ -140,7 +145,7 @@ impl Fetcher {
             staging,
             cluster,
             metadata,
-            state: State::Manifest(Vec::new()),
+            state: FetchState::Manifest(Vec::new()),
             damage,
             committed: BTreeMap::new(),
             sources: Sources::new(metadata.from),
@@ -182,7 +187,7 @@ impl Fetcher {
     ///
     /// # Errors
     /// The fetch has failed. The fetched bytes stay in staging for the next one.
-    pub fn next_step(&mut self) -> Result<Next, SnapshotError> {
+    pub fn next_step(&mut self) -> Result<FetchStep, SnapshotError> {
         let attempts = self.sources.rounds();
         if attempts >= ATTEMPTS_MAX {
             let group = self.metadata.group;
@@ -190,10 +195,10 @@ impl Fetcher {
         }
 
         let (part, position) = match &self.state {
-            State::Manifest(bytes) => (SnapshotPart::Manifest, wide(bytes.len())),
-            State::Files(_) => match self.settle_files()? {
+            FetchState::Manifest(bytes) => (SnapshotPart::Manifest, wide(bytes.len())),
+            FetchState::Files(_) => match self.settle_files()? {
                 Some((log, file, position)) => (SnapshotPart::File { log, file }, position),
-                None => return Ok(Next::Staged(self.staged())),
+                None => return Ok(FetchStep::Staged(self.staged())),
             },
         };
 
@@ -201,7 +206,7 @@ impl Fetcher {
         let request =
             SnapshotRequest { group: self.metadata.group, digest: self.metadata.digest, part }.encode();
         let attempt = self.sources.rounds();
-        Ok(Next::Ask { from: self.sources.now(), request, position, attempt })
+        Ok(FetchStep::Ask { from: self.sources.now(), request, position, attempt })
     }
 
     /// Takes the next received bytes.
@@ -217,7 +222,7 @@ impl Fetcher {
         self.fetched_bytes = self.fetched_bytes.saturating_add(wide(bytes.len()));
         let metadata = self.metadata;
         match &mut self.state {
-            State::Manifest(held) => {
+            FetchState::Manifest(held) => {
                 if wide(held.len()).saturating_add(wide(bytes.len())) > metadata.manifest_bytes {
                     held.clear();
                     return Err(bad_manifest(&metadata, "it is longer than the snapshot metadata says"));
@@ -225,7 +230,7 @@ impl Fetcher {
                 held.extend_from_slice(bytes);
                 Ok(())
             }
-            State::Files(files) => {
+            FetchState::Files(files) => {
                 let Some((log, wanted)) = files.wanted.get(files.at).copied() else { return Ok(()) };
                 let Some(part) = &mut files.current else { return Ok(()) };
                 let length = part.length.saturating_add(wide(bytes.len()));
@@ -247,16 +252,16 @@ impl Fetcher {
     ///
     /// # Errors
     /// The fetch has failed.
-    pub fn ended(&mut self, how: Ended) -> Result<(), SnapshotError> {
-        if let Ended::Broken(why) = how {
+    pub fn ended(&mut self, how: TransferEnd) -> Result<(), SnapshotError> {
+        if let TransferEnd::Broken(why) = how {
             self.last_error = why;
         }
 
         let manifest = match &mut self.state {
-            State::Manifest(bytes) if wide(bytes.len()) == self.metadata.manifest_bytes => {
+            FetchState::Manifest(bytes) if wide(bytes.len()) == self.metadata.manifest_bytes => {
                 Some(Bytes::from(std::mem::take(bytes)))
             }
-            State::Manifest(_) | State::Files(_) => None,
+            FetchState::Manifest(_) | FetchState::Files(_) => None,
         };
 
         if let Some(bytes) = manifest {
@@ -284,17 +289,17 @@ impl Fetcher {
     /// manifest is known.
     #[must_use]
     pub fn progress(&self) -> (u64, Option<u64>) {
-        let State::Files(files) = &self.state else { return (0, None) };
+        let FetchState::Files(files) = &self.state else { return (0, None) };
         let current = files.current.as_ref().map_or(0, |part| part.length);
         (files.done_bytes.saturating_add(current).min(files.bytes), Some(files.bytes))
     }
 
-    /// The disk space that this fetch takes. `None` until the manifest is known. Up to then, no file was written but that.
+    /// The disk space that this fetch takes. `None` until the manifest is known. Until then, it writes no segment.
     #[must_use]
     pub const fn missing_bytes(&self) -> Option<u64> {
         match &self.state {
-            State::Manifest(_) => None,
-            State::Files(files) => Some(files.missing_bytes),
+            FetchState::Manifest(_) => None,
+            FetchState::Files(files) => Some(files.missing_bytes),
         }
     }
 
@@ -307,7 +312,7 @@ impl Fetcher {
             .map(|(log, file)| file.length.saturating_sub(self.staged_bytes(*log, file)))
             .fold(0, u64::saturating_add);
         let bytes = wanted.iter().map(|(_, file)| file.length).fold(0, u64::saturating_add);
-        self.state = State::Files(Files { wanted, bytes, missing_bytes, ..Files::default() });
+        self.state = FetchState::Files(Files { wanted, bytes, missing_bytes, ..Files::default() });
         Ok(())
     }
 
@@ -333,7 +338,7 @@ impl Fetcher {
     /// # Errors
     /// As [`Fetcher::next_step`].
     pub fn settle_file(&mut self) -> Result<bool, SnapshotError> {
-        let State::Files(files) = &mut self.state else { return Ok(false) };
+        let FetchState::Files(files) = &mut self.state else { return Ok(false) };
         let Some((log, wanted)) = files.wanted.get(files.at).copied() else { return Ok(false) };
         let owner = Owner { cluster: self.cluster, log };
         if files.current.is_none() {
@@ -348,6 +353,10 @@ impl Fetcher {
                 LocalFile::Part(part) => files.current = Some(part),
                 found @ (LocalFile::Staged | LocalFile::InPlace) => {
                     if matches!(found, LocalFile::InPlace) {
+                        debug_assert!(
+                            trust_own,
+                            "a segment that is damaged or was invalid is never used in place"
+                        );
                         files.reused.push((log, wanted.base));
                     }
                     files.next_file();
@@ -361,6 +370,11 @@ impl Fetcher {
             return Ok(false);
         }
 
+        debug_assert_eq!(
+            files.current.as_ref().map(|part| part.length),
+            Some(wanted.length),
+            "a staged file never grows beyond its length in the manifest"
+        );
         match complete(&self.staging, owner, &wanted) {
             Ok(()) => {
                 files.next_file();
@@ -376,7 +390,7 @@ impl Fetcher {
     /// byte, or `None` if all files are complete.
     fn settle_files(&mut self) -> Result<Option<(LogId, SegmentFile, u64)>, SnapshotError> {
         while self.settle_file()? {}
-        let State::Files(files) = &self.state else { return Ok(None) };
+        let FetchState::Files(files) = &self.state else { return Ok(None) };
         let Some((log, wanted)) = files.wanted.get(files.at).copied() else { return Ok(None) };
         Ok(files.current.as_ref().map(|part| (log, wanted, part.length)))
     }
@@ -389,7 +403,7 @@ impl Fetcher {
         wanted: &SegmentFile,
         error: SnapshotError,
     ) -> Result<(), SnapshotError> {
-        let State::Files(files) = &mut self.state else { return Ok(()) };
+        let FetchState::Files(files) = &mut self.state else { return Ok(()) };
         files.current = None;
         let valid_bytes = cut_back(&self.staging, owner, wanted)?;
         let has_grown = valid_bytes > files.valid_bytes;
@@ -417,8 +431,16 @@ impl Fetcher {
 
     fn staged(&self) -> StagedSnapshot {
         let (reused, file_bytes) = match &self.state {
-            State::Manifest(_) => (Vec::new(), 0),
-            State::Files(files) => (files.reused.clone(), files.bytes),
+            FetchState::Manifest(_) => (Vec::new(), 0),
+            FetchState::Files(files) => {
+                debug_assert_eq!(
+                    files.at,
+                    files.wanted.len(),
+                    "a snapshot is staged only with all of its files"
+                );
+                debug_assert_eq!(files.done_bytes, files.bytes, "each file is counted once");
+                (files.reused.clone(), files.bytes)
+            }
         };
         StagedSnapshot { offer: self.metadata, reused, fetched_bytes: self.fetched_bytes, file_bytes }
     }
@@ -438,7 +460,7 @@ impl Files {
 fn check_manifest(
     bytes: &Bytes,
     cluster: ClusterId,
-    metadata: &FetchSnapshot,
+    metadata: &SnapshotFetch,
 ) -> Result<Manifest, SnapshotError> {
     if digest(bytes) != metadata.digest {
         return Err(bad_manifest(metadata, "its hash is not the one in the snapshot metadata"));
@@ -457,7 +479,7 @@ fn check_manifest(
     Ok(manifest)
 }
 
-fn bad_manifest(metadata: &FetchSnapshot, why: &'static str) -> SnapshotError {
+fn bad_manifest(metadata: &SnapshotFetch, why: &'static str) -> SnapshotError {
     let fault = ManifestFault::Inconsistent(why);
     SnapshotError::Manifest { group: metadata.group, digest: metadata.digest, fault }
 }

@@ -1,23 +1,27 @@
-//! The installation of a staged snapshot: replaces the old state of a group. A crash can interrupt
-//! it at any point.
+//! Installs a snapshot whose files are *staged*: fetched into the staging directory, and verified. That
+//! replaces the old state of a raft group on this node.
 //!
-//! The core has written the install mark and the hard state to the raft log, in one synced batch.
-//! From then on, the installation can only be continued. Every step can be repeated:
-//! 1. Rename each staged file to its place in its log, and sync the log's directory. A file that is
-//!    no longer in staging must be in place already. Its directory is synced again, because a
-//!    killed process may not have synced the rename.
-//! 2. Write the snapshot's checkpoint durably, and remove newer ones. An earlier replica on this node
-//!    may have had more entries than the snapshot. The new replica does not have them. A data group also removes its older
-//!    checkpoints. No raft log continues them, and in an idle group they would keep the obsolete segments forever.
-//! 3. Remove the record of obsolete records durably (`super::obsolete`). It describes the old files.
-//! 4. In one synced batch, remove the group's entries and the install mark from the raft log, and
-//!    keep the hard state.
+//! The installation changes many files, and a crash can interrupt it at any point. A mix of old and new files
+//! must never run. So the core first writes an **install mark**, which names the snapshot, and raft's hard
+//! state (term, vote and commit index) to the raft log, in one synced batch. From then on, the installation can
+//! only go forward, and every step can be repeated:
+//! 1. Rename each staged file to its place in its partition log, and sync the log's directory. A file that is
+//!    no longer in staging must be in place already. Its directory is synced again, because a killed process
+//!    may not have synced the rename.
+//! 2. Write the snapshot's checkpoint durably, and remove newer checkpoints. An earlier replica on this node
+//!    may have had more entries than the snapshot, but the new replica does not have them. Each raft group
+//!    other than the meta group also removes its older checkpoints. No raft log continues those checkpoints,
+//!    and in an idle raft group they would keep the replaced segments forever.
+//! 3. Durably remove the list of old records that were dropped to make space (`super::obsolete`), because it
+//!    describes the old files.
+//! 4. In one synced batch, remove the raft group's entries and the install mark from the raft log, and keep the
+//!    hard state.
 //!
-//! After a crash before the mark, the old state is valid and the fetch continues from staging.
-//! After a crash behind the mark, the next start repeats these steps before it creates the replica.
-//! Staging is removed last. If a crash leaves files there, the next fetch removes them.
+//! After a crash before the mark is written, the old state is valid and the fetch continues from staging.
+//! After a later crash, the next start repeats these steps before it creates the replica. Staging is removed
+//! last. If a crash leaves files there, the next fetch removes them.
 //!
-//! The group's writers must be closed before the installation, and opened afterwards from the
+//! The writers of the raft group's logs must be closed before the installation, and opened afterwards from the
 //! returned checkpoint.
 
 use std::io::ErrorKind;
@@ -33,7 +37,7 @@ use super::manifest::Manifest;
 use super::obsolete::end_obsolete;
 use super::staging::{Kind, Staging};
 use super::verify::{Owner, is_same_sealed};
-use crate::core::InstallSnapshot;
+use crate::core::SnapshotInstallation;
 use crate::raft_log::{GroupWrite, RaftLog};
 
 /// Installs a snapshot, or continues an interrupted installation. Durable on return.
@@ -47,7 +51,7 @@ use crate::raft_log::{GroupWrite, RaftLog};
 pub fn install(
     engine: &Engine,
     raft_log: &dyn RaftLog,
-    request: &InstallSnapshot,
+    request: &SnapshotInstallation,
 ) -> Result<Checkpoint, SnapshotError> {
     let snapshot = EntryId { index: request.mark.index, term: request.mark.term };
     let checkpoint = put_in_place(engine, request.group, snapshot, request.mark.digest)?;
@@ -181,14 +185,14 @@ fn put_in_place(
         if staging.open(&staged, OpenMode::Read)?.is_some() {
             engine.adopt_segment(log, file.base, &staged).map_err(|error| match error {
                 AdoptError::Unsynced { dir, source } => super::error::unsynced(dir)(source),
-                AdoptError::Io(error) => failed(format!("segment {} of log {log}: {error}", file.base)),
+                AdoptError::Io(error) => failed(format!("segment {} of {log:#}: {error}", file.base)),
             })?;
         } else if lies_in_place(&staging, &manifest, log, &file)? {
             // A killed process may have renamed it without syncing the directory.
             let dir = parent(&staging.place(log, file.base)).to_path_buf();
             engine.storage().sync_dir(&dir).map_err(super::error::unsynced(&dir))?;
         } else {
-            return Err(lost(format!("segment {} of log {log}", file.base)));
+            return Err(lost(format!("segment {} of {log:#}", file.base)));
         }
     }
 

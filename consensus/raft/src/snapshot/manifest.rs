@@ -1,5 +1,9 @@
 //! The manifest of a snapshot: the checkpoint and the list of its segment files.
 //!
+//! A follower must know which files it needs, and must be able to verify files from any node. So the manifest
+//! describes each file by its offsets, its length and its *chains*: the running hashes of the log's history at
+//! the start and at the end of the file.
+//!
 //! | at | size | field              | meaning                                                     |
 //! |---:|-----:|--------------------|-------------------------------------------------------------|
 //! |  0 |    8 | magic              | `TIDEMANI`                                                  |
@@ -22,7 +26,7 @@
 //! on one disk. The xxh3-64 of all bytes is the snapshot's digest. raft identifies the snapshot by it.
 
 use bytes::Bytes;
-use tidelog_engine::log::compaction::Compacted;
+use tidelog_engine::log::compaction::CompactionProgress;
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
 use tidelog_engine::segment::digest::Digest;
 use tidelog_wire::encode_struct;
@@ -254,7 +258,7 @@ impl Manifest {
 fn check_log(log: &LogCheckpoint, files: &[SegmentFile]) -> Result<(), ManifestFault> {
     let state = &log.state;
     let has_active = state.active_position.get() > 0;
-    if !log.damage.is_empty() || log.compacted != Compacted::default() {
+    if !log.damage.is_empty() || log.compacted != CompactionProgress::default() {
         return Err(ManifestFault::Inconsistent("its checkpoint has facts about one disk"));
     }
 

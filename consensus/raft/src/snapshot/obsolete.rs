@@ -1,14 +1,19 @@
-//! Makes space for a snapshot: drops the records that it no longer has.
+//! Makes disk space for a snapshot, by dropping local records that the snapshot no longer has.
 //!
-//! A node that was away has the old records, and its disk may not hold the new ones beside them. A snapshot has only committed
-//! state. So no replica will ever need a record before the first file that it lists for a log, or one of a deleted log.
+//! A node that was away still has old records, and its disk may not hold the snapshot's files beside them. A
+//! snapshot has only committed state. So no replica will ever need a record before the first file that the
+//! snapshot lists for a partition log, or a record of a deleted log. Such records are **obsolete**.
 //!
-//! 1. Write these offsets durably to the file `obsolete` in staging, but none above the checkpoints of this replica.
-//!    An unsafe recovery may continue from here, and its new records must never count as obsolete.
-//! 2. Let the engine free the space of the records before them.
-//! 3. Each start repeats step 2 before it opens the logs, so it takes no missing record for lost.
+//! 1. Write the first needed offset of each log durably to the file `obsolete` in the snapshot's staging
+//!    directory. That offset is at most the log end in this replica's checkpoints. If the other replicas are
+//!    lost, an operator may restart the raft group from these checkpoints (an *unsafe recovery*), and the
+//!    records written after that must never count as obsolete.
+//! 2. Let the engine free the space of the records before these offsets.
+//! 3. Each start repeats step 2 before it opens the logs, so that it does not report the missing records as
+//!    lost.
 //!
-//! The replica keeps its checkpoints, its raft log and its vote. The file stays until a snapshot is installed.
+//! The replica keeps its checkpoints, its raft log and its vote. The file stays until a snapshot is installed,
+//! or until an unsafe recovery.
 //!
 //! | at | size | field | meaning |
 //! |---:|-----:|---|---|

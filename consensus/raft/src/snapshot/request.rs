@@ -1,4 +1,5 @@
-//! The request of a node that fetches a snapshot.
+//! The request with which a node fetches a part of a snapshot from another node: a segment, or the *manifest*,
+//! which lists the snapshot's files.
 //!
 //! | at | size | field    | meaning                                                  |
 //! |---:|-----:|----------|----------------------------------------------------------|
@@ -9,9 +10,9 @@
 //! | 19 |   12 | `log`    | generation (8) and partition (4); only for kinds 2, 4 and 5 |
 //! | 31 |   56 | `file`   | the file as in the manifest; only for a segment file. Kinds 4 and 5 have an offset (8) instead |
 //!
-//! Little-endian. A request describes the whole file, so a node that never had the
-//! manifest can check whether it has the same file. It serves only the described bytes. A request
-//! never contains a path.
+//! All numbers are little-endian. A follower may ask a node that never had the manifest. So a request
+//! describes the whole file, and that node can check whether it has the same file. The node serves only the
+//! described bytes. A request never contains a path.
 
 use bytes::Bytes;
 use tidelog_wire::fields::{Field, FieldReader, MalformedField};

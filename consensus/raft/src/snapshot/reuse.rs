@@ -1,19 +1,22 @@
-//! Reuse of local files for a snapshot.
+//! Finds the parts of a snapshot that this node already has.
 //!
-//! For each file of the manifest, the cheapest safe source is used:
-//! 1. The complete file in staging. It was verified when it was staged, and is verified again after
-//!    a restart.
-//! 2. The sealed segment in the log, if length, header and footer match. It is used in place. Unless
-//!    this node's checkpoint covers it, it is written again, synced and verified first.
-//! 3. The first part of the file, in staging or in the log. The longer one is kept or copied. So
+//! A follower often has most segments already, and fetching them again would take long. So for each file that
+//! the snapshot's manifest lists, the follower uses the cheapest safe source:
+//! 1. The complete file in *staging*, the directory for fetched files. It was verified when it was staged, and
+//!    is verified again after a restart.
+//! 2. The sealed segment in the partition log, if length, header and footer match. The segment is used in
+//!    place, unless it is known to be damaged. Unless this node's checkpoint covers the segment, it is written
+//!    again, synced and verified first.
+//! 3. The first part of the file, in staging or in the partition log. The longer part is kept or copied. So
 //!    for an active segment, only the missing tail is fetched.
 //! 4. Otherwise the whole file is fetched.
 //!
-//! A first part is not verified yet. The complete file is verified by its chain before it is used.
+//! A first part is not verified yet. The complete file is verified by its chain (the running hash of its
+//! records) before it is used.
 //!
-//! A part from the log ends where this node's checkpoint ends. Behind that may be frames that were
-//! written ahead and never committed. The chain does not cover their leader epoch or their append
-//! time, so it cannot tell such a frame from the committed retry of its batch.
+//! A part from the log ends where this node's checkpoint ends. Behind that may be frames (stored batches) that
+//! were written before their commit, and were never committed. The chain does not cover their leader epoch or
+//! their append time, so it cannot tell such a frame from the committed retry of its batch.
 
 use std::sync::Arc;
 

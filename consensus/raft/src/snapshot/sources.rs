@@ -1,10 +1,13 @@
-//! The nodes from which a fetch requests files: first the one that sent the metadata, then the
-//! others.
+//! Chooses the node from which the fetch of a snapshot requests the next bytes.
 //!
-//! The segments of a log are byte-identical on all replicas, so every node can send them. The
-//! manifest verifies the result. If a node sends nothing, the next one is asked. If its bytes were
-//! invalid, the node is not asked again while there is another one. Once the valid first part of the
-//! file has grown, the node may be asked for the rest: its damage was before that.
+//! The node that offered a snapshot may fail, or may have a damaged segment. But segments are byte-identical on
+//! all replicas that have compacted them equally far. So other nodes can send them too, and the fetch verifies
+//! the result against the snapshot's list of files.
+//!
+//! A fetch asks the node that offered the snapshot first. If a node sends nothing, the fetch asks the next
+//! node. If a node's bytes were invalid, the fetch avoids that node while there is another node. Once the valid
+//! first part of the file has grown, the fetch may ask that node again, because its damage was in an earlier
+//! place.
 
 use std::collections::BTreeSet;
 
@@ -55,6 +58,7 @@ impl Sources {
 
     /// The node to ask.
     pub(super) fn now(&self) -> NodeId {
+        debug_assert!(self.turn < self.nodes.len(), "the current node is among the nodes that may be asked");
         self.nodes.get(self.turn).copied().unwrap_or_else(|| self.first())
     }
 

@@ -1,16 +1,20 @@
-//! `DATA/staging/<group>/`: files of a snapshot before its installation.
+//! The staging directory `DATA/staging/<group>/`, which holds the files of a snapshot before its
+//! installation.
+//!
+//! A replica must keep its old state until the whole snapshot is here and verified. So fetched files wait in
+//! this directory, where they also survive a restart.
 //!
 //! | name | content |
 //! |---|---|
-//! | `manifest` | the complete manifest of the snapshot that is being fetched |
+//! | `manifest` | the complete manifest (the list of files) of the snapshot that is being fetched |
 //! | `obsolete` | the records that were dropped to make space: see `super::obsolete` |
-//! | `repair` | a repair with these files has begun: the last entry of the snapshot (index and term), and the hash of its manifest (8 bytes each, little-endian) |
+//! | `repair` | exists while these files replace the damaged files of a replica. It has the last entry of the snapshot (index and term), and the hash of its manifest (8 bytes each, little-endian) |
 //! | `<generation>-<partition>-<base>.part` | an incomplete file; its length is the progress |
 //! | `<generation>-<partition>-<base>.seg` | a complete file, verified and synced |
 //!
-//! After a crash, a `.part` may have any content. It is verified completely before it becomes a
-//! `.seg`. The bytes of earlier attempts are also written again, because their sync may have failed.
-//! A `.seg` of an older manifest is verified again, or continued. Files with other names are removed.
+//! After a crash, a `.part` may have any content. It is verified completely before it becomes a `.seg`. The
+//! bytes of earlier attempts are also written again, because their sync may have failed. A `.seg` of an older
+//! manifest is verified again, or continued. A fetch removes all files that its manifest does not need.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

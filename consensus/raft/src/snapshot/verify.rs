@@ -1,8 +1,11 @@
-//! Checks segment files against a manifest.
+//! Checks that a segment file is the file that the manifest of a snapshot (its list of files) describes.
 //!
-//! - Completely, with the engine's verification: every frame, the chain, and that index and footer
-//!   match the frames. Every file from the network passes this check before it is used.
-//! - By header and footer only, for the node's own files.
+//! A peer may send a damaged file, and a local file with the right name may have other content. There are two
+//! checks:
+//! - The complete check uses the engine's verification: it checks every stored batch, the chain (the running
+//!   hash of the batches), and that index and footer match the batches. Every file from the network passes this
+//!   check before it is used.
+//! - The quick check reads only the header, the footer and the index. It is for the node's own files.
 
 use std::io;
 use std::path::Path;

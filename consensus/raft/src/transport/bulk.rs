@@ -1,10 +1,13 @@
 //! Streams for RPCs, and for bulk transfers such as checkpoints and segment files.
 //!
-//! The client opens a bidirectional stream and sends a request. A bulk transfer also has a start
-//! position, so it can continue after a broken connection. The server responds with the total
-//! length and then the bytes. Both take turns with the raft groups, packet by packet
-//! (`super::lanes`). Guests may send RPCs, but cannot fetch data. RPCs have their own limits, so bulk
-//! transfers never block them.
+//! Unlike a raft message, a request needs a response, and that response may be a large file. So each request
+//! gets a bidirectional QUIC stream of its own. The client sends the request, and the server responds with
+//! the total length and then the bytes. A bulk transfer also has a start position, so it can continue after a
+//! broken connection.
+//!
+//! These streams take turns with the raft groups, packet by packet (`super::lanes`). RPCs have their own
+//! limits, so bulk transfers never block them. A *guest*, which is a peer that does not count as a member of
+//! the cluster, may send RPCs but cannot fetch data.
 //!
 //! Not here: the content of requests, and the verification of fetched data. The callers do that.
 //!
@@ -29,11 +32,11 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::error::{Remote, TransportError};
-use super::frames::{broken_off, read_bytes};
+use super::error::{RemoteEnd, TransportError};
+use super::frames::{broken_off, read_bytes, read_unless_ended};
 use super::link::LinkFacts;
 use super::network::{ANSWER_BYTES_MAX, Asker};
-use super::shared::Shared;
+use super::shared::TransportState;
 use crate::metrics::TransportMetrics;
 
 /// Largest request in bytes. A dead letter may be as large as any batch. All other requests stay within
@@ -41,6 +44,7 @@ use crate::metrics::TransportMetrics;
 pub const BULK_REQUEST_BYTES_MAX: usize = ENTRY_BYTES_MAX;
 /// Bytes that are read from a source and sent at a time.
 const STEP: usize = 128 * KIB;
+const HEAD_BYTES: usize = 16;
 const SERVED: [u8; 4] = [1, 0, 0, 0];
 const REFUSED: [u8; 4] = [2, 0, 0, 0];
 
@@ -67,7 +71,7 @@ impl Kind {
 
 /// Serves the requests of one peer until the connection ends.
 pub(super) async fn serve(
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     connection: quinn::Connection,
     facts: LinkFacts,
     member: Arc<AtomicBool>,
@@ -77,7 +81,7 @@ pub(super) async fn serve(
         let (send, receive) = tokio::select! {
             streams = connection.accept_bi() => match streams {
                 Ok(streams) => streams,
-                Err(source) => return TransportError::from_closed(Remote::Node(facts.peer.node), source),
+                Err(source) => return TransportError::from_closed(RemoteEnd::Node(facts.peer.node), source),
             },
             Some(ended) = requests.join_next() => match ended {
                 Ok(Err(error)) => return error,
@@ -94,7 +98,7 @@ pub(super) async fn serve(
 /// Serves one request. Returns an error only if the peer broke the protocol, which ends the
 /// session. If the peer stopped reading, nobody is left to tell.
 async fn serve_one(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     facts: &LinkFacts,
     member: &AtomicBool,
     mut send: quinn::SendStream,
@@ -104,7 +108,7 @@ async fn serve_one(
     let stall = shared.tuning.bulk_stall;
     // The connection's stream limit also limits the requests that wait here.
     let Ok(request) = timeout(stall, read_request(&mut receive, peer.node)).await else { return Ok(()) };
-    let request = request?;
+    let Some(request) = request? else { return Ok(()) };
 
     match request {
         (Kind::Rpc, _, request) => {
@@ -145,7 +149,7 @@ async fn send_answer(send: &mut quinn::SendStream, answer: Bytes) -> Result<(), 
 }
 
 async fn transfer(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     node: NodeId,
     mut send: quinn::SendStream,
     position: u64,
@@ -202,15 +206,18 @@ async fn transfer(
     send.finish().or(Ok(()))
 }
 
+/// Returns `None` if the stream ends within the request: the caller on the peer has given up, and dropped the stream.
 async fn read_request(
     receive: &mut quinn::RecvStream,
     node: NodeId,
-) -> Result<(Kind, u64, Bytes), TransportError> {
-    let (kind, (length, position)) = read_head(receive, node, "request").await?;
+) -> Result<Option<(Kind, u64, Bytes)>, TransportError> {
+    let Some(head) = read_unless_ended(receive, HEAD_BYTES, node).await? else { return Ok(None) };
+    let (kind, (length, position)) = decode_head(&head, node, "request")?;
     let kind = [Kind::Transfer, Kind::Rpc].into_iter().find(|known| known.head() == kind);
     let kind = kind.ok_or(TransportError::Malformed { node, what: "request" })?;
     let length = checked_len(length, BULK_REQUEST_BYTES_MAX, node, "bulk request")?;
-    Ok((kind, position, read_bytes(receive, length, node).await?))
+    let request = read_unless_ended(receive, length, node).await?;
+    Ok(request.map(|request| (kind, position, request)))
 }
 
 async fn read_head(
@@ -218,9 +225,13 @@ async fn read_head(
     node: NodeId,
     what: &'static str,
 ) -> Result<Head, TransportError> {
-    let mut head = [0; 16];
+    let mut head = [0; HEAD_BYTES];
     receive.read_exact(&mut head).await.map_err(|error| broken_off(error, node))?;
-    FieldReader::new(&head).get(what).map_err(|_| TransportError::Malformed { node, what })
+    decode_head(&head, node, what)
+}
+
+fn decode_head(head: &[u8], node: NodeId, what: &'static str) -> Result<Head, TransportError> {
+    FieldReader::new(head).get(what).map_err(|_| TransportError::Malformed { node, what })
 }
 
 fn head(kind: [u8; 4], length: u32, position: u64) -> Bytes {
@@ -263,7 +274,7 @@ pub(super) struct BulkReader {
 }
 
 impl BulkReader {
-    pub(super) fn new(shared: &Shared, stream: quinn::RecvStream, node: NodeId, total: u64) -> Self {
+    pub(super) fn new(shared: &TransportState, stream: quinn::RecvStream, node: NodeId, total: u64) -> Self {
         let stall = shared.tuning.bulk_stall;
         let metrics = Arc::clone(&shared.metrics);
         Self { stream, node, position: 0, total, stall, metrics, slot: None }
@@ -283,7 +294,7 @@ impl BulkReader {
 
         let step = usize::try_from(left).unwrap_or(STEP).min(STEP);
         let read = timeout(self.stall, self.stream.read_chunk(step, true)).await;
-        let peer = Remote::Node(self.node);
+        let peer = RemoteEnd::Node(self.node);
         let read =
             read.map_err(|_| TransportError::Timeout { peer, action: "send bulk data", limit: self.stall })?;
 
@@ -301,7 +312,7 @@ impl BulkReader {
     }
 }
 
-impl Shared {
+impl TransportState {
     /// Requests an object: see [`Network::fetch`](super::Network::fetch).
     pub(super) async fn fetch(
         &self,
@@ -312,7 +323,11 @@ impl Shared {
         let peer = self.peer(from).ok_or(TransportError::UnknownNode { node: from })?;
         let limit = self.tuning.bulk_stall;
         let slot = timeout(limit, Arc::clone(&peer.fetches).acquire_owned()).await.map_err(|_| {
-            TransportError::Timeout { peer: Remote::Node(from), action: "finish other bulk transfers", limit }
+            TransportError::Timeout {
+                peer: RemoteEnd::Node(from),
+                action: "finish other bulk transfers",
+                limit,
+            }
         })?;
         // The semaphore is never closed.
         let slot = slot.map_err(|_| TransportError::Stopped)?;
@@ -323,14 +338,14 @@ impl Shared {
 
 /// Sends the request for a bulk transfer, and reads the head of the response.
 async fn fetch(
-    shared: &Shared,
+    shared: &TransportState,
     connection: &quinn::Connection,
     node: NodeId,
     request: Bytes,
     position: u64,
     slot: OwnedSemaphorePermit,
 ) -> Result<BulkReader, TransportError> {
-    let peer = Remote::Node(node);
+    let peer = RemoteEnd::Node(node);
     let limit = shared.tuning.bulk_stall;
     let answer = async {
         let mut receive = open_request(connection, node, Kind::Transfer, request, position).await?;
@@ -363,7 +378,7 @@ async fn open_request(
     }
 
     let head = head(kind.head(), length, position);
-    let lost = |source| TransportError::from_closed(Remote::Node(node), source);
+    let lost = |source| TransportError::from_closed(RemoteEnd::Node(node), source);
     let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
     let asked = async {
         send.write_all_chunks(&mut [head, request]).await.map_err(|_| ())?;
@@ -390,7 +405,7 @@ async fn read_answer(receive: &mut quinn::RecvStream, node: NodeId) -> Result<u6
     }
 }
 
-impl Shared {
+impl TransportState {
     /// Sends an RPC: see [`Network::ask`](super::Network::ask).
     pub(super) async fn ask(&self, node: NodeId, request: Bytes) -> Result<Bytes, TransportError> {
         let peer = self.peer(node).ok_or(TransportError::UnknownNode { node })?;
@@ -402,14 +417,14 @@ impl Shared {
             let connection = peer.connection().ok_or(TransportError::NotConnected { node })?;
             answer(self, &connection, node, request).await
         };
-        let peer = Remote::Node(node);
+        let peer = RemoteEnd::Node(node);
         timeout(limit, asked).await.map_err(|_| TransportError::Timeout { peer, action, limit })?
     }
 }
 
 /// Sends the request of an RPC, and reads the whole response.
 async fn answer(
-    shared: &Shared,
+    shared: &TransportState,
     connection: &quinn::Connection,
     node: NodeId,
     request: Bytes,

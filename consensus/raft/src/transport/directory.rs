@@ -1,23 +1,27 @@
 //! What this node knows about other nodes: their addresses, and whose raft messages it accepts.
 //!
-//! The data comes from the catalogue, and is replaced whenever the catalogue changes
-//! ([`Network::know`](super::Network::know)). In addition there are configured seeds, which are
-//! dialled before a catalogue exists. A node is dialled at both its addresses, the one in the
-//! catalogue and the configured one. After all machines have moved, the catalogue is outdated until
-//! the nodes have connected. After a membership change the configuration may be outdated. The
-//! certificate proves the node's identity.
+//! A certificate alone does not make a peer safe for raft: the peer may run on a new, empty disk and have
+//! forgotten its votes. And addresses change while a cluster runs. So the transport gets a [`Directory`] from
+//! the *catalogue*, the cluster's metadata that the meta group replicates, and a new directory whenever the
+//! catalogue changes ([`Network::know`](super::Network::know)).
 //!
-//! A peer is a **member** if the catalogue lists its incarnation. Otherwise it is a **guest**: it
-//! may send RPCs, but raft messages are neither accepted from it nor sent to it. Two cases need
-//! care:
-//! - An outdated catalogue lacks new nodes, and nodes whose data directory was replaced. If one of
-//!   them led the meta group, this node could never catch up. So a hello contains `named_at`: the
-//!   meta group's entry at which the sender's own catalogue lists the sender. If this node has not
-//!   applied that entry yet, it treats the sender as a member. That is safe, because an applied
-//!   entry is always committed.
-//! - Two clusters can be created with the same authority, and then have the same cluster id. They
-//!   differ in their **origin**: the first incarnation in the catalogue. Nodes with different
-//!   origins do not connect.
+//! The configuration also has addresses, the **seeds**, which are dialled before a catalogue exists. A node
+//! is dialled at both its addresses, because either may be outdated. After all machines have moved, the
+//! catalogue is outdated until the nodes have connected. After a membership change, the configuration may be
+//! outdated. The certificate proves the node's identity.
+//!
+//! A peer is a **member** if the catalogue lists its *incarnation*, the random id of its data directory, and
+//! the peer does not run on an old copy of that directory. Without a catalogue, and for a first node that has
+//! not registered yet, the certificate is enough. Any other peer is a **guest**: it may send RPCs, but raft
+//! messages are neither accepted from it nor sent to it. Two cases need care:
+//! - An outdated catalogue lacks new nodes, and nodes whose data directory was replaced. If one of them led the
+//!   meta group, this node could never catch up. So the first message of a connection, the hello, contains
+//!   `named_at`: the meta group's entry at which the sender's own catalogue lists the sender. If this node has
+//!   not applied that entry yet, it treats the sender as a member. That is safe, because an applied entry is
+//!   always committed.
+//! - Two clusters can be created with the same certificate authority, and then have the same cluster id. They
+//!   differ in their **origin**: the first incarnation in the catalogue. Nodes with different origins do not
+//!   connect.
 //!
 //! Not here: the rules for each connection (`link`), and the source of this data (the runtime).
 
@@ -61,14 +65,14 @@ pub enum KnownIncarnation {
     /// An initial node that has not registered yet. Any node with its certificate is accepted.
     Unbound,
     /// This incarnation, at this boot epoch or a later one.
-    Bound(Seen),
+    Bound(NodeStart),
     /// The node was removed. This was its last incarnation.
     Removed(Incarnation),
 }
 
 /// One start of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct NodeStart {
     /// Incarnation of the data directory.
     pub incarnation: Incarnation,
     /// Boot epoch.

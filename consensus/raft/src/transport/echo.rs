@@ -1,7 +1,9 @@
-//! Echoes: a peer sends a payload back. An empty one takes the control lane as a heartbeat does, any other the append lane.
+//! Echoes: a node sends a payload, and the peer sends it back.
 //!
-//! They measure the round-trip time to another node, and show that it responds. The response is the
-//! same message, in a frame of another kind (`super::frames`).
+//! A node needs the round-trip time to a peer, and proof that the peer responds. An empty echo takes the
+//! control lane, the stream with priority that heartbeats use. An echo with a payload takes the append lane, as
+//! entries do. So each measures what these messages meet. The response is the same message, in a frame of
+//! another kind (`super::frames`).
 //!
 //! | message at | size | field    | meaning                                    |
 //! |---:|-----:|----------|----------------------------------------------------|
@@ -16,9 +18,9 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::limits::KIB;
 
-use super::error::{Remote, TransportError};
+use super::error::{RemoteEnd, TransportError};
 use super::frames::Kind;
-use super::shared::Shared;
+use super::shared::TransportState;
 use crate::core::Lane;
 
 /// Largest payload of an echo.
@@ -37,7 +39,7 @@ const fn lane_of(message: &[u8]) -> Lane {
 }
 
 /// Sends the echo of a peer back.
-pub(super) fn requested(shared: &Shared, from: NodeId, message: Bytes) -> Result<(), TransportError> {
+pub(super) fn requested(shared: &TransportState, from: NodeId, message: Bytes) -> Result<(), TransportError> {
     number(from, &message)?;
     if let Err(dropped) = shared.push(from, lane_of(&message), Kind::EchoResponse, message) {
         tracing::trace!(%from, ?dropped, "dropped the response to an echo");
@@ -46,7 +48,11 @@ pub(super) fn requested(shared: &Shared, from: NodeId, message: Bytes) -> Result
 }
 
 /// Wakes the caller whose echo came back.
-pub(super) fn responded(shared: &Shared, from: NodeId, message: &Bytes) -> Result<(), TransportError> {
+pub(super) fn responded(
+    shared: &TransportState,
+    from: NodeId,
+    message: &Bytes,
+) -> Result<(), TransportError> {
     shared.echoes.answered(from, number(from, message)?);
     Ok(())
 }
@@ -58,7 +64,7 @@ fn number(from: NodeId, message: &Bytes) -> Result<u64, TransportError> {
     }
 }
 
-impl Shared {
+impl TransportState {
     /// Sends an echo: see [`Network::echo`](super::Network::echo).
     pub(super) async fn echo(
         &self,
@@ -81,7 +87,7 @@ impl Shared {
         }
 
         let late =
-            TransportError::Timeout { peer: Remote::Node(to), action: "answer an echo", limit: within };
+            TransportError::Timeout { peer: RemoteEnd::Node(to), action: "answer an echo", limit: within };
         match tokio::time::timeout(within, told).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(late),

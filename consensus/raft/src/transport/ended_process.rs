@@ -1,11 +1,12 @@
-//! Notices within 100 ms that the process of a peer has ended.
+//! Notices in about 100 ms that the process of a peer has ended, so that a failover need not wait for a
+//! timeout.
 //!
 //! A killed process closes none of its connections, and QUIC ends a silent one only after
 //! [`TransportTuning::idle`](super::TransportTuning::idle). But the operating system answers every
 //! datagram to a port that no process uses, with an ICMP message. So if a peer sends nothing for
 //! [`CHECK_EVERY`], this node sends an empty datagram to its port. QUIC ignores empty datagrams.
 //!
-//! The answer means that the process has ended. A paused or slow process still has its port, and a
+//! An ICMP answer means that the process has ended. A paused or slow process still has its port, and a
 //! machine or network that is down answers nothing. In these cases only the timeouts count.
 //!
 //! Some firewalls refuse datagrams from unknown ports with the same ICMP message. So the first

@@ -113,7 +113,7 @@ pub enum TransportError {
         "E1310 lost the connection to {peer}: {source}; this node dials again: if this persists, check \
          the peer and the network"
     )]
-    Lost { peer: Remote, source: quinn::ConnectionError },
+    Lost { peer: RemoteEnd, source: quinn::ConnectionError },
     /// The process of the peer has ended without closing its connections.
     #[error(
         "E1334 node {node} at {address} has ended: no process uses its port any more; this node dials again: start \
@@ -124,13 +124,13 @@ pub enum TransportError {
     #[error(
         "E1311 {peer} did not {action} within {limit:?}: check that it runs, and that the network allows UDP"
     )]
-    Timeout { peer: Remote, action: &'static str, limit: Duration },
+    Timeout { peer: RemoteEnd, action: &'static str, limit: Duration },
     /// The peer refused this node. `is_id_taken` if its error was [`Self::NodeIdTaken`].
     #[error("E1312 {peer} refuses this node: {reason}")]
-    Refused { peer: Remote, reason: String, is_id_taken: bool },
+    Refused { peer: RemoteEnd, reason: String, is_id_taken: bool },
     /// TLS refused one of the certificates.
     #[error("E1326 this node refuses {peer}: {reason}")]
-    Certificate { peer: Remote, reason: String },
+    Certificate { peer: RemoteEnd, reason: String },
     /// The host name of a peer cannot be resolved.
     #[error(
         "E1327 node {node} at {address}: cannot resolve the host name: {source}; this node retries: check \
@@ -148,7 +148,7 @@ pub enum TransportError {
     Nowhere { node: NodeId, tried: Vec<TransportError> },
     /// The two nodes already have a connection.
     #[error("E1313 {peer} is already connected; the other connection is kept")]
-    Duplicate { peer: Remote },
+    Duplicate { peer: RemoteEnd },
     /// A newer connection replaced this one.
     #[error("E1314 a newer connection with boot epoch {boot_epoch} replaced the one to node {node}")]
     Replaced { node: NodeId, boot_epoch: BootEpoch },
@@ -181,7 +181,7 @@ fn listed(errors: &[TransportError]) -> String {
 
 /// The other end of a connection, as far as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remote {
+pub enum RemoteEnd {
     /// A node that was authenticated or dialled.
     Node(NodeId),
     /// A node that was dialled at this address.
@@ -190,7 +190,7 @@ pub enum Remote {
     Address(SocketAddr),
 }
 
-impl fmt::Display for Remote {
+impl fmt::Display for RemoteEnd {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(node) => write!(out, "node {node}"),
@@ -255,7 +255,7 @@ impl TransportError {
     }
 
     /// Converts the reason for a closed connection.
-    pub(super) fn from_closed(peer: Remote, source: quinn::ConnectionError) -> Self {
+    pub(super) fn from_closed(peer: RemoteEnd, source: quinn::ConnectionError) -> Self {
         if let quinn::ConnectionError::ApplicationClosed(close) = &source {
             let reason = || String::from_utf8_lossy(&close.reason).into_owned();
             let told = |code: VarInt| close.error_code == code;

@@ -1,4 +1,7 @@
-//! Frames of the two lanes.
+//! The frames in which raft messages and echoes travel between nodes.
+//!
+//! A QUIC stream has no boundaries between messages. So each message gets a header with its length, its kind
+//! and its raft group.
 //!
 //! Each unidirectional stream starts with 4 bytes that name its lane (`super::lanes`).
 //! Then follow frames of 13 bytes and a message each. All integers are little-endian.
@@ -24,7 +27,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{KIB, MESSAGE_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 
-use super::error::{Remote, TransportError};
+use super::error::{RemoteEnd, TransportError};
 use crate::core::Lane;
 
 pub(super) const FRAME_HEAD: usize = 13;
@@ -173,26 +176,34 @@ pub(super) async fn read_bytes(
     length: usize,
     node: NodeId,
 ) -> Result<Bytes, TransportError> {
+    let ended = TransportError::Malformed { node, what: "frame: the stream ended within it" };
+    read_unless_ended(stream, length, node).await?.ok_or(ended)
+}
+
+/// As [`read_bytes`], but returns `None` if the peer ends the stream before the last byte.
+pub(super) async fn read_unless_ended(
+    stream: &mut quinn::RecvStream,
+    length: usize,
+    node: NodeId,
+) -> Result<Option<Bytes>, TransportError> {
     let mut gathered = BytesMut::new();
     while gathered.len() < length {
         let left = length.saturating_sub(gathered.len());
         let chunk = match stream.read_chunk(left.min(READ_STEP), true).await {
             Ok(Some(chunk)) => chunk.bytes,
-            Ok(None) => {
-                return Err(TransportError::Malformed { node, what: "frame: the stream ended within it" });
-            }
+            Ok(None) => return Ok(None),
             Err(error) => return Err(broken_off(quinn::ReadExactError::ReadError(error), node)),
         };
 
         if gathered.is_empty() && chunk.len() == length {
-            return Ok(chunk);
+            return Ok(Some(chunk));
         }
         if gathered.is_empty() {
             gathered.reserve(length.min(1024 * KIB));
         }
         gathered.extend_from_slice(&chunk);
     }
-    Ok(gathered.freeze())
+    Ok(Some(gathered.freeze()))
 }
 
 /// Converts the error of a read that ended early: the connection was lost, or the peer ended the
@@ -200,7 +211,7 @@ pub(super) async fn read_bytes(
 pub(super) fn broken_off(error: quinn::ReadExactError, node: NodeId) -> TransportError {
     match error {
         quinn::ReadExactError::ReadError(quinn::ReadError::ConnectionLost(source)) => {
-            TransportError::from_closed(Remote::Node(node), source)
+            TransportError::from_closed(RemoteEnd::Node(node), source)
         }
         quinn::ReadExactError::ReadError(_) | quinn::ReadExactError::FinishedEarly(_) => {
             TransportError::Malformed { node, what: "stream: it ended early" }

@@ -1,9 +1,12 @@
-//! Exchange of hellos: the dialling node sends its hello first. The other node responds with its
-//! own, or closes the connection with a reason.
+//! The exchange of *hellos*, the first messages on a connection between two nodes.
 //!
-//! TLS has already proved that each node trusts the authority of the other, and that the dialled node has
-//! the expected id. The hellos agree on a protocol version, and show the cluster and the peer's
-//! incarnation. A peer whose certificate is revoked gets no hello.
+//! TLS proves that each node trusts the certificate authority of the other node, and that the dialled node has
+//! the expected id. But TLS does not tell which protocol versions the peer speaks, or on which data directory
+//! it runs. So the hellos agree on a version, and show the cluster and the peer's *incarnation*, the random id
+//! of its data directory.
+//!
+//! The dialling node sends its hello first. The other node responds with its own hello, or closes the
+//! connection with a reason. A peer whose certificate is revoked gets no hello.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,13 +16,13 @@ use tidelog_tls::{expect_node, first_success, node_name};
 use tidelog_wire::ids::{Incarnation, NodeId};
 use tokio::time::timeout;
 
-use super::error::{Remote, TransportError};
+use super::error::{RemoteEnd, TransportError};
 use super::frames::broken_off;
 use super::hello::{HELLO_LEN, HelloFrame, VERSIONS, common_version};
 use super::link::{LinkFacts, gives_up};
 use super::peer::close;
 use super::resolve::DialTarget;
-use super::shared::Shared;
+use super::shared::TransportState;
 
 /// Action in timeout errors. The timeout
 /// [`TransportTuning::handshake`](super::TransportTuning::handshake) applies twice: to TLS and to
@@ -29,14 +32,14 @@ const ACTION: &str = "complete the handshake";
 /// Dials a peer at all its addresses and keeps the first connection that succeeds. Then exchanges
 /// hellos, unless this node [`gives_up`]. The caller decides whether to use the connection.
 pub(super) async fn dial(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     node: NodeId,
     targets: &[Arc<DialTarget>],
 ) -> Result<(quinn::Connection, LinkFacts), TransportError> {
     let attempt = |target: &Arc<DialTarget>| dial_target(Arc::clone(shared), node, Arc::clone(target));
     let attempts: Vec<_> = targets.iter().map(attempt).collect();
     let connection = first_success(attempts).await.map_err(|tried| all_failed(node, tried))?;
-    let peer = Remote::NodeAt(node, connection.remote_address());
+    let peer = RemoteEnd::NodeAt(node, connection.remote_address());
     let limit = shared.tuning.handshake;
     let answer = timeout(limit, exchange(shared, &connection, node)).await;
     let answer = answer.unwrap_or(Err(TransportError::Timeout { peer, action: ACTION, limit }));
@@ -45,7 +48,7 @@ pub(super) async fn dial(
 }
 
 async fn dial_target(
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     node: NodeId,
     target: Arc<DialTarget>,
 ) -> Result<quinn::Connection, TransportError> {
@@ -57,11 +60,11 @@ async fn dial_target(
 }
 
 async fn connect(
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     node: NodeId,
     address: SocketAddr,
 ) -> Result<quinn::Connection, TransportError> {
-    let peer = Remote::NodeAt(node, address);
+    let peer = RemoteEnd::NodeAt(node, address);
     let connecting = shared.endpoint.connect(address, &node_name(node, shared.hello.cluster));
     let connecting = connecting.map_err(|error| {
         if matches!(error, quinn::ConnectError::InvalidRemoteAddress(_)) {
@@ -100,11 +103,11 @@ fn all_failed(node: NodeId, mut tried: Vec<TransportError>) -> TransportError {
 }
 
 async fn exchange(
-    shared: &Shared,
+    shared: &TransportState,
     connection: &quinn::Connection,
     node: NodeId,
 ) -> Result<HelloFrame, TransportError> {
-    let peer = Remote::Node(node);
+    let peer = RemoteEnd::Node(node);
     let lost = |source| TransportError::from_closed(peer, source);
     shared.check_certificate(connection)?;
 
@@ -134,7 +137,7 @@ async fn exchange(
     Ok(theirs)
 }
 
-fn agree_on_version(shared: &Shared, frame: &HelloFrame) -> Result<u16, TransportError> {
+fn agree_on_version(shared: &TransportState, frame: &HelloFrame) -> Result<u16, TransportError> {
     let node = frame.hello.node;
     let theirs = frame.versions;
     common_version(VERSIONS, theirs).ok_or(TransportError::Version {
@@ -146,7 +149,7 @@ fn agree_on_version(shared: &Shared, frame: &HelloFrame) -> Result<u16, Transpor
 }
 
 fn check_cluster(
-    shared: &Shared,
+    shared: &TransportState,
     connection: &quinn::Connection,
     theirs: &HelloFrame,
 ) -> Result<(), TransportError> {
@@ -174,16 +177,19 @@ pub(super) fn check_origin(
 }
 
 /// An accepted connection with a valid hello that has no response yet.
-pub(super) struct Greeted {
+pub(super) struct GreetedConnection {
     pub(super) connection: quinn::Connection,
     pub(super) facts: LinkFacts,
     version: u16,
     send: quinn::SendStream,
 }
 
-impl Greeted {
+impl GreetedConnection {
     /// Sends the response. From then on the dialling node uses the connection.
-    pub(super) async fn answer(mut self, shared: &Shared) -> Result<quinn::Connection, TransportError> {
+    pub(super) async fn answer(
+        mut self,
+        shared: &TransportState,
+    ) -> Result<quinn::Connection, TransportError> {
         let versions = (self.version, self.version);
         let ours = shared.introduction(versions);
         let node = self.facts.peer.node;
@@ -194,14 +200,17 @@ impl Greeted {
         }
 
         let malformed = TransportError::Malformed { node, what: "hello: it stopped reading the response" };
-        let lost = |source| TransportError::from_closed(Remote::Node(node), source);
+        let lost = |source| TransportError::from_closed(RemoteEnd::Node(node), source);
         Err(self.connection.close_reason().map_or(malformed, lost))
     }
 }
 
 /// Completes TLS on an accepted connection, and reads the hello.
-pub(super) async fn greet(shared: &Shared, incoming: quinn::Incoming) -> Result<Greeted, TransportError> {
-    let peer = Remote::Address(incoming.remote_address());
+pub(super) async fn greet(
+    shared: &TransportState,
+    incoming: quinn::Incoming,
+) -> Result<GreetedConnection, TransportError> {
+    let peer = RemoteEnd::Address(incoming.remote_address());
     let limit = shared.tuning.handshake;
     let lost = |source| TransportError::from_closed(peer, source);
     let attempt = async {
@@ -211,8 +220,11 @@ pub(super) async fn greet(shared: &Shared, incoming: quinn::Incoming) -> Result<
     timeout(limit, attempt).await.map_err(|_| TransportError::Timeout { peer, action: ACTION, limit })?
 }
 
-async fn read_hello(shared: &Shared, connection: &quinn::Connection) -> Result<Greeted, TransportError> {
-    let peer = Remote::Address(connection.remote_address());
+async fn read_hello(
+    shared: &TransportState,
+    connection: &quinn::Connection,
+) -> Result<GreetedConnection, TransportError> {
+    let peer = RemoteEnd::Address(connection.remote_address());
     shared.check_certificate(connection)?;
     let (send, mut receive) =
         connection.accept_bi().await.map_err(|source| TransportError::from_closed(peer, source))?;
@@ -236,5 +248,10 @@ async fn read_hello(shared: &Shared, connection: &quinn::Connection) -> Result<G
     }
 
     let version = agree_on_version(shared, &theirs)?;
-    Ok(Greeted { connection: connection.clone(), facts: LinkFacts::of(&theirs, node), version, send })
+    Ok(GreetedConnection {
+        connection: connection.clone(),
+        facts: LinkFacts::of(&theirs, node),
+        version,
+        send,
+    })
 }

@@ -1,4 +1,7 @@
-//! The hello: the first data that each node sends on a connection.
+//! The format of the hello: the first data that each node sends on a connection.
+//!
+//! The hello tells the peer which node this is, and which start of which data directory. `super::handshake`
+//! exchanges and checks the hellos.
 
 use tidelog_engine::directory::identity::Identity;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};

@@ -1,16 +1,22 @@
 //! Shares one connection between votes, responses and the entries of many raft groups.
 //!
-//! In one stream, a small append would wait for all that another group has sent before it. So the append lane has a stream
-//! for each group. QUIC then decides about each packet, and sends only as much as the link carries:
+//! In a single stream, a vote or a small append would wait for everything that another raft group has sent
+//! before it. So messages travel in two **lanes**. The control lane carries votes, heartbeats and responses.
+//! The append lane carries entries, and has a stream for each raft group. QUIC then decides about each
+//! packet, and sends only as much as the link carries:
 //!
 //! 1. The control lane goes first.
-//! 2. All other streams with data take turns: groups, RPCs and bulk transfers. The priorities of quinn are strict, so a
-//!    class with a lower one would get no byte on a full link.
+//! 2. All other streams with data take turns: raft groups, RPCs and bulk transfers. They have the same
+//!    priority, because quinn's priorities are strict: a stream with a lower priority would get no byte on a
+//!    full link.
 //!
-//! A message counts for the limit of its lane until the peer has received it. So the lanes never use up the window of the
-//! connection, for which a vote would have to wait. At that limit, each busy stream still gets an equal share of it on top.
+//! Each lane has a limit in bytes, and a message counts for that limit until the peer has received it. So the
+//! lanes never use up the flow control window of the connection, for which a vote would have to wait. If a lane
+//! is at its limit, a stream may still queue messages as long as it holds less than an equal share of the
+//! limit. So one busy raft group cannot shut the others out.
 //!
-//! One task sends on all streams, and one receives. So the small messages of several groups share packets.
+//! One task sends on all streams, and one task receives. So the small messages of several raft groups share
+//! packets.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,11 +32,11 @@ use tidelog_wire::limits::MIB;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::echo;
-use super::error::{Remote, TransportError};
+use super::error::{RemoteEnd, TransportError};
 use super::frames::{FRAME_HEAD, Fullness, Kind, broken_off, lane_head, lane_of, read_bytes, read_head};
 use super::pieces::Pieces;
 use super::settings::TransportTuning;
-use super::shared::Shared;
+use super::shared::TransportState;
 use crate::core::Lane;
 
 /// Streams of the append lane. A cluster has no more raft groups.
@@ -170,7 +176,7 @@ fn counted_frame(head: Bytes, message: Pieces, counters: [Arc<AtomicUsize>; 2]) 
 
 /// Sends queued frames until the connection ends, and returns the reason.
 pub(super) async fn send(
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     connection: quinn::Connection,
     node: NodeId,
     mut drains: Drains,
@@ -186,12 +192,12 @@ pub(super) async fn send(
 }
 
 async fn send_stream(
-    shared: &Shared,
+    shared: &TransportState,
     connection: &quinn::Connection,
     node: NodeId,
     mut drain: Drain,
 ) -> TransportError {
-    let lost = |source| TransportError::from_closed(Remote::Node(node), source);
+    let lost = |source| TransportError::from_closed(RemoteEnd::Node(node), source);
     let refused = || {
         let deaf = TransportError::Malformed { node, what: "lane: it stopped reading" };
         connection.close_reason().map_or(deaf, lost)
@@ -222,7 +228,7 @@ async fn send_stream(
 
 /// Receives the frames of a peer until the connection ends, and returns the reason. Drops those of a guest.
 pub(super) async fn receive(
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     connection: quinn::Connection,
     node: NodeId,
     member: Arc<AtomicBool>,
@@ -238,7 +244,7 @@ pub(super) async fn receive(
                     streams.push(receiver.read_stream(stream));
                     accepted.set(connection.accept_uni());
                 }
-                Err(source) => return TransportError::from_closed(Remote::Node(node), source),
+                Err(source) => return TransportError::from_closed(RemoteEnd::Node(node), source),
             },
             Some(Err(cause)) = streams.next() => return cause,
         }
@@ -247,7 +253,7 @@ pub(super) async fn receive(
 
 /// What the streams of one peer share.
 struct Receiver {
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     node: NodeId,
     member: Arc<AtomicBool>,
     /// One permit for each byte of [`ARRIVING_BYTES_MAX`].

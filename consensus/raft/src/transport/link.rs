@@ -1,29 +1,40 @@
-//! Pure rules for connections: is the peer a member, and which of two connections to it is kept?
+//! Decides whether a peer is a member, and which of two connections to a peer is kept. These rules do no I/O.
 //!
-//! **Membership** ([`judge`]). A peer is a member if the catalogue lists its incarnation, or if
-//! this process has already accepted it as a member. In all these cases it is a guest: an older
-//! boot epoch, another process with the same boot epoch, another incarnation, a removed or unknown
-//! node. Such a peer runs on an old copy of its disk or on an empty one, and does not know its own
-//! votes. It may send RPCs to find out how to continue, but its raft messages are dropped.
+//! **Membership** ([`judge`]). A peer that runs on an old copy of its disk, or on an empty disk, does not know
+//! its own votes. So it must not take part in raft. Its *incarnation*, the random id of its data directory, and
+//! its *boot epoch*, a counter of its starts, reveal such a disk. A peer is a **member** if the *catalogue*
+//! (the cluster's replicated metadata) lists its incarnation. It is also a member if this node cannot know
+//! better: this node has no catalogue, the peer is a first node that has not registered yet, or the peer's
+//! newer catalogue lists the peer.
 //!
-//! **Choice** ([`admit`]). Both nodes dial, so two connections may exist. Both nodes know all facts
-//! that decide, so they keep the same one:
+//! In the following cases, a peer is only a **guest**:
+//!
+//! - Its boot epoch is older than one that is known, or another process has used the same boot epoch.
+//! - It has another incarnation than the registered one. Without a registration, the incarnation that this
+//!   process has accepted before counts.
+//! - Its node was removed, or is unknown.
+//!
+//! A guest may send RPCs to find out how to continue, but its raft messages are dropped.
+//!
+//! **Choice** ([`admit`]). Both nodes dial, so two connections may exist. If each node closed a different
+//! connection, none would be left. Both nodes know all facts in these rules, so they keep the same
+//! connection:
 //! 1. A guest never replaces a member of another incarnation.
 //! 2. Within one incarnation, the newer boot epoch wins.
 //! 3. With equal boot epochs, the connection dialled by the lower node id wins.
-//! 4. Of two connections dialled by the same node the later one wins, because the node has given up
+//! 4. Of two connections dialled by the same node, the later connection wins, because the node has given up
 //!    the first.
 //!
-//! **Late dials** ([`gives_up`]). A dial that began while the peer was down may succeed long after
-//! the peer has connected. By rule 3 it would break a connection in use, with all its calls. So the
-//! node with the lower id closes such a dial before its hello, and the peer has nothing to choose.
-//! The other node never gives up. Its late dial loses by rule 3.
+//! **Late dials** ([`gives_up`]). A dial that began while the peer was down may succeed long after the peer has
+//! connected. By rule 3 it would break a connection in use, with all its calls. So the node with the lower id
+//! closes such a dial before it sends its first message, and the peer has nothing to choose. The other node
+//! never gives up. Its late dial loses by rule 3.
 
 use tidelog_engine::directory::identity::Identity;
 use tidelog_wire::ids::{Incarnation, NodeId, RaftIndex};
 
-use super::directory::{Directory, KnownIncarnation, Seen};
-use super::error::{Remote, TransportError};
+use super::directory::{Directory, KnownIncarnation, NodeStart};
+use super::error::{RemoteEnd, TransportError};
 use super::hello::HelloFrame;
 
 /// The facts about a connection that the rules need.
@@ -49,9 +60,9 @@ impl LinkFacts {
 
     /// The peer's current start.
     #[must_use]
-    pub const fn seen(&self) -> Seen {
+    pub const fn seen(&self) -> NodeStart {
         let Identity { incarnation, boot_epoch, .. } = self.peer;
-        Seen { incarnation, boot_epoch, session: self.session }
+        NodeStart { incarnation, boot_epoch, session: self.session }
     }
 }
 
@@ -60,7 +71,11 @@ impl LinkFacts {
 ///
 /// # Errors
 /// The reason why the peer is a guest.
-pub fn judge(link: &LinkFacts, directory: &Directory, seen: Option<&Seen>) -> Result<(), TransportError> {
+pub fn judge(
+    link: &LinkFacts,
+    directory: &Directory,
+    seen: Option<&NodeStart>,
+) -> Result<(), TransportError> {
     let node = link.peer.node;
     let known = directory.nodes.get(&node).map(|known| known.registration);
     let knows_better = link.named_at > directory.index;
@@ -94,13 +109,13 @@ pub fn judge(link: &LinkFacts, directory: &Directory, seen: Option<&Seen>) -> Re
     }
 }
 
-fn changed(link: &LinkFacts, known: &Seen) -> TransportError {
+fn changed(link: &LinkFacts, known: &NodeStart) -> TransportError {
     let Identity { node, incarnation: found, .. } = link.peer;
     TransportError::IncarnationChanged { node, found, seen: known.incarnation }
 }
 
 /// Checks that the peer has the known start of this incarnation, or a later one.
-fn not_older(link: &LinkFacts, known: &Seen) -> Result<(), TransportError> {
+fn not_older(link: &LinkFacts, known: &NodeStart) -> Result<(), TransportError> {
     let Identity { node, boot_epoch, .. } = link.peer;
     if boot_epoch < known.boot_epoch {
         return Err(TransportError::StaleBootEpoch { node, found: boot_epoch, seen: known.boot_epoch });
@@ -126,7 +141,7 @@ pub(super) fn admit(
 
     not_older(candidate, &current.seen())?;
     if current.peer.boot_epoch == candidate.peer.boot_epoch && current.dialler < candidate.dialler {
-        return Err(TransportError::Duplicate { peer: Remote::Node(candidate.peer.node) });
+        return Err(TransportError::Duplicate { peer: RemoteEnd::Node(candidate.peer.node) });
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! The connections of a node, as its runtime uses them.
+//! The traits through which the runtime of a node talks to other nodes.
 //!
-//! Servers use [`Transport`](super::Transport). The runtime knows only the traits, so the simulator can
-//! put a network with faults in its place.
+//! The simulator must be able to replace the real network by a network with faults. So the runtime knows only
+//! these traits. Servers use [`Transport`](super::Transport), which implements them with QUIC.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -23,7 +23,7 @@ use crate::core::Lane;
 use crate::metrics::TransportMetrics;
 
 /// A future on the heap, so that a trait object can return it.
-pub type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Connects a starting node to the others.
 pub trait Connector: fmt::Debug + Send + Sync + 'static {
@@ -47,8 +47,8 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// Queues a message. Never blocks, and does not report whether the message arrives.
     ///
     /// # Errors
-    /// [`Dropped`]: the message was not queued. This is also counted.
-    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), Dropped>;
+    /// [`DropReason`]: the message was not queued. This is also counted.
+    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), DropReason>;
 
     /// Tells all members that the disk of this node is full. Some may not receive it, so the caller
     /// repeats it.
@@ -62,7 +62,7 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// - [`TransportError::BulkRefused`]: with the peer's reason.
     /// - [`TransportError::Timeout`] or [`TransportError::Lost`]: no response came. The peer may
     ///   have executed the request.
-    fn ask(&self, node: NodeId, request: Bytes) -> Later<'_, Result<Bytes, TransportError>>;
+    fn ask(&self, node: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, TransportError>>;
 
     /// Requests an object from a peer's [`BulkSource`], starting at byte `position`. Waits if the
     /// limit of transfers from this peer is reached. A transfer ends when its reader is dropped.
@@ -76,7 +76,7 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
         from: NodeId,
         request: Bytes,
         position: u64,
-    ) -> Later<'_, Result<Box<dyn Transfer>, TransportError>>;
+    ) -> BoxFuture<'_, Result<Box<dyn Transfer>, TransportError>>;
 
     /// Sends `payload` to a peer, and returns when it has come back.
     ///
@@ -89,7 +89,7 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
         to: NodeId,
         payload: &'a [u8],
         within: Duration,
-    ) -> Later<'a, Result<(), TransportError>>;
+    ) -> BoxFuture<'a, Result<(), TransportError>>;
 
     /// Updates what this node knows about the cluster. Dials new and moved nodes, drops unknown
     /// ones, and checks again which peers are members.
@@ -125,7 +125,7 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     fn metrics(&self) -> Arc<TransportMetrics>;
 
     /// Closes all connections and waits a short time for the peers to notice.
-    fn stop(&self) -> Later<'_, ()>;
+    fn stop(&self) -> BoxFuture<'_, ()>;
 }
 
 /// The counters of one connection, since its start.
@@ -139,7 +139,7 @@ pub struct LinkCounts {
     pub round_trip: Duration,
     /// The packets that this node has sent.
     pub sent_packets: u64,
-    /// Those of them that the peer has not acknowledged in time.
+    /// The sent packets that the peer has not acknowledged in time.
     pub lost_packets: u64,
 }
 
@@ -151,12 +151,12 @@ pub trait Transfer: Send {
     /// - [`TransportError::BulkEnded`]: the peer stopped early.
     /// - [`TransportError::Timeout`]: no data arrived for too long.
     /// - [`TransportError::Lost`]: the connection broke.
-    fn next(&mut self) -> Later<'_, Result<Option<Bytes>, TransportError>>;
+    fn next(&mut self) -> BoxFuture<'_, Result<Option<Bytes>, TransportError>>;
 }
 
 /// Why a message was not queued. It will not arrive; raft sends it again if necessary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dropped {
+pub enum DropReason {
     /// The peer's queue for this lane is full.
     Full,
     /// The peer is not connected.
@@ -173,7 +173,7 @@ pub enum Dropped {
 pub const ANSWER_BYTES_MAX: usize = ENTRY_BYTES_MAX;
 
 /// The future response, or the reason for a refusal.
-pub type LaterAnswer = Pin<Box<dyn Future<Output = Result<Bytes, ServeError>> + Send>>;
+pub type AnswerFuture = Pin<Box<dyn Future<Output = Result<Bytes, ServeError>> + Send>>;
 
 /// The sender of an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,7 +189,7 @@ pub struct Asker {
 /// Handles RPCs.
 pub trait AskSource: Send + Sync + 'static {
     /// Handles `request`. The response has at most [`ANSWER_BYTES_MAX`] bytes.
-    fn ask(&self, asker: Asker, request: Bytes) -> LaterAnswer;
+    fn ask(&self, asker: Asker, request: Bytes) -> AnswerFuture;
 }
 
 /// Serves bulk transfers.

@@ -1,9 +1,11 @@
-//! Passes many packets of a busy connection to the kernel in one call.
+//! Passes many packets of a busy connection to the kernel in one system call.
 //!
-//! The kernel's work for UDP depends on the calls, not on the bytes: with segmentation offload, one call carries up to
-//! 64 KB through the network stack. But quinn passes at most ten packets in a call. At an MTU of 1,500, that is 15 KB.
+//! The kernel's work for UDP depends on the number of calls, not on the bytes. With segmentation offload, one
+//! call carries up to 64 KB through the network stack. But quinn passes at most ten packets in a call. At an
+//! MTU of 1,500, that is 15 KB.
 //!
-//! So [`OffloadSocket`] joins the calls of quinn into a [`Train`] of packets for one peer:
+//! So [`OffloadSocket`] joins several calls of quinn into a [`Train`]: packets for one peer that leave in one
+//! call.
 //!
 //! 1. A call with ten whole packets means that more follow. The socket keeps these packets.
 //! 2. The train leaves when it is full, or with the first call that has fewer packets. So a small message never waits.
@@ -17,9 +19,10 @@ use std::future::poll_fn;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::Mutex;
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tidelog_tls::{CALL_BYTES_MAX, PACKETS_PER_CALL};
@@ -107,10 +110,6 @@ fn is_blocked(sent: &io::Result<()>) -> bool {
     sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl OffloadSocket {
     pub(super) fn new(socket: Arc<dyn AsyncUdpSocket>, runtime: Handle) -> Self {
         Self { socket, runtime, trains: Arc::default() }
@@ -127,8 +126,8 @@ impl OffloadSocket {
 
     /// Adds the packets of `call` to the train of its peer, and returns whether that was possible. If not, the train has left.
     fn join(&self, call: &Transmit<'_>) -> io::Result<bool> {
-        let Some(shared) = locked(&self.trains).get(&call.destination).cloned() else { return Ok(false) };
-        let mut waiting = locked(&shared);
+        let Some(shared) = self.trains.lock().get(&call.destination).cloned() else { return Ok(false) };
+        let mut waiting = shared.lock();
         let Some(train) = waiting.as_mut().filter(|train| train.can_take(call)) else {
             return self.send(&mut waiting).map(|()| false);
         };
@@ -147,7 +146,7 @@ impl OffloadSocket {
     fn keep(&self, train: Train) {
         let destination = train.destination;
         let shared = Arc::new(Mutex::new(Some(train)));
-        locked(&self.trains).insert(destination, Arc::clone(&shared));
+        self.trains.lock().insert(destination, Arc::clone(&shared));
         self.runtime.spawn(self.clone().send_later(destination, shared));
     }
 
@@ -156,14 +155,14 @@ impl OffloadSocket {
         tokio::task::yield_now().await;
 
         // After any other error the packets are lost, as in a network.
-        while is_blocked(&self.send(&mut locked(&train))) {
+        while is_blocked(&self.send(&mut train.lock())) {
             let mut poller = Arc::clone(&self.socket).create_io_poller();
             if poll_fn(|context| poller.as_mut().poll_writable(context)).await.is_err() {
                 break;
             }
         }
 
-        let mut trains = locked(&self.trains);
+        let mut trains = self.trains.lock();
         if trains.get(&destination).is_some_and(|newest| Arc::ptr_eq(newest, &train)) {
             trains.remove(&destination);
         }

@@ -1,15 +1,17 @@
-//! Keeps one connection to each peer: dials while there is none, accepts connections, and applies
-//! the rules of `link`.
+//! Keeps one connection to each peer.
 //!
-//! Peers change at run time. A known peer has an address and is dialled. An unknown node may
-//! connect as a guest, and is removed when its connection ends. When the known data changes, all
-//! connections are checked again. A guest can become a member without a new connection, and a
-//! member whose incarnation was replaced becomes a guest.
+//! Connections break, and nodes join and leave while a cluster runs. So this file dials each known peer while
+//! it has no connection, accepts incoming connections, and applies the rules of `link`.
+//!
+//! A known peer has an address. An unknown node may connect as a *guest*: it can send RPCs, but unlike a
+//! *member* it takes no part in raft. This node forgets a guest when its connection ends. When the directory of
+//! known nodes changes, all connections are checked again. A guest can become a member without a new
+//! connection, and a member whose data directory the cluster has replaced becomes a guest.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use tidelog_wire::address::Address;
@@ -17,13 +19,13 @@ use tokio::time::Instant;
 
 use super::directory::Directory;
 use super::error::TransportError;
-use super::handshake::{Greeted, check_origin, dial, greet};
+use super::handshake::{GreetedConnection, check_origin, dial, greet};
 use super::lanes::Outbox;
 use super::link::{LinkFacts, judge};
 use super::peer::{Link, Peer, Route, close};
 use super::resolve::DialTarget;
 use super::session;
-use super::shared::{HANDSHAKES_MAX, Shared};
+use super::shared::{HANDSHAKES_MAX, TransportState};
 
 /// The node with the higher id waits this long before it dials, so that both rarely dial at the
 /// same time.
@@ -33,10 +35,10 @@ const COURTESY: Duration = Duration::from_millis(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Replaces the known data: adds, moves and removes peers, and checks all connections again.
-pub(super) fn know(shared: &Arc<Shared>, directory: Directory) {
+pub(super) fn know(shared: &Arc<TransportState>, directory: Directory) {
     let nodes: BTreeSet<_> = shared.seeds.keys().chain(directory.nodes.keys()).copied().collect();
     shared.revoked.send_replace(Arc::clone(&directory.revoked));
-    *shared.directory.write().unwrap_or_else(PoisonError::into_inner) = directory;
+    *shared.directory.write() = directory;
     for node in nodes.iter().copied().filter(|node| *node != shared.hello.node) {
         let Some(peer) = shared.peer_or_guest(node) else { continue };
         peer.set_route(shared.route(node));
@@ -56,7 +58,7 @@ pub(super) fn know(shared: &Arc<Shared>, directory: Directory) {
 }
 
 /// Checks the connection to a peer again, and reports a change.
-async fn judge_again(shared: Arc<Shared>, peer: Arc<Peer>) {
+async fn judge_again(shared: Arc<TransportState>, peer: Arc<Peer>) {
     let turn = peer.turn.lock().await;
     let directory = shared.directory().clone();
     let changed = {
@@ -89,7 +91,7 @@ async fn judge_again(shared: Arc<Shared>, peer: Arc<Peer>) {
 }
 
 /// Accepts connections until the endpoint is closed.
-pub(super) async fn accept(shared: Arc<Shared>) {
+pub(super) async fn accept(shared: Arc<TransportState>) {
     while let Some(incoming) = shared.endpoint.accept().await {
         let scarce = shared.handshake_slots.available_permits() < HANDSHAKES_MAX / 2;
         if scarce && incoming.may_retry() {
@@ -124,9 +126,9 @@ pub(super) async fn accept(shared: Arc<Shared>) {
 /// Logs why an accepted connection failed. It may come from a peer with an expired certificate, and
 /// no other log line of this node shows that. Warnings are limited, because any host that reaches
 /// the port can cause them.
-fn log_failure(shared: &Shared, address: SocketAddr, error: &TransportError) {
+fn log_failure(shared: &TransportState, address: SocketAddr, error: &TransportError) {
     let now = Instant::now();
-    let mut no_warning_before = shared.no_warning_before.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut no_warning_before = shared.no_warning_before.lock();
     if matches!(error, TransportError::Duplicate { .. }) || no_warning_before.is_some_and(|until| now < until)
     {
         tracing::debug!(%address, %error, "refused a connection");
@@ -137,13 +139,16 @@ fn log_failure(shared: &Shared, address: SocketAddr, error: &TransportError) {
 }
 
 /// Counts failed handshakes. A duplicate connection is no failure.
-fn report_failure(shared: &Shared, error: &TransportError) {
+fn report_failure(shared: &TransportState, error: &TransportError) {
     if !matches!(error, TransportError::Duplicate { .. }) {
         shared.metrics.handshakes_failed.inc();
     }
 }
 
-async fn use_accepted(shared: &Arc<Shared>, greeted: Greeted) -> Result<(), TransportError> {
+async fn use_accepted(
+    shared: &Arc<TransportState>,
+    greeted: GreetedConnection,
+) -> Result<(), TransportError> {
     let facts = greeted.facts;
     let node = facts.peer.node;
     let unknown = TransportError::UnknownNode { node };
@@ -160,7 +165,7 @@ async fn use_accepted(shared: &Arc<Shared>, greeted: Greeted) -> Result<(), Tran
 }
 
 async fn use_dialled(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     peer: &Arc<Peer>,
     connection: quinn::Connection,
     facts: LinkFacts,
@@ -174,7 +179,7 @@ async fn use_dialled(
 
 /// Takes `connection` into use and closes the previous one. The caller holds the peer's lock.
 fn use_connection(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     peer: &Arc<Peer>,
     connection: quinn::Connection,
     facts: LinkFacts,
@@ -223,7 +228,7 @@ fn use_connection(
 }
 
 /// Handles the end of a session. If its connection was in use, the peer is now disconnected.
-async fn session_ended(shared: &Arc<Shared>, peer: &Arc<Peer>, serial: u64, cause: &TransportError) {
+async fn session_ended(shared: &Arc<TransportState>, peer: &Arc<Peer>, serial: u64, cause: &TransportError) {
     let node = peer.node;
     let turn = peer.turn.lock().await;
     let ended = {
@@ -246,7 +251,7 @@ async fn session_ended(shared: &Arc<Shared>, peer: &Arc<Peer>, serial: u64, caus
 
 /// Dials a peer while it has an address and no connection. Ends when the peer is removed or the
 /// transport stops.
-async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
+async fn keep_connected(shared: Arc<TransportState>, peer: Arc<Peer>) {
     let node = peer.node;
     let (first, longest) = shared.tuning.redial;
     let courtesy = if shared.hello.node > node { COURTESY } else { Duration::ZERO };
@@ -318,7 +323,7 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
 
 /// Dials once. A duplicate of the connection in use is a success, so no pause delays the next dial.
 async fn dial_and_use(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     peer: &Arc<Peer>,
     targets: &[Arc<DialTarget>],
 ) -> Result<(), TransportError> {

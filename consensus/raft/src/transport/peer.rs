@@ -1,21 +1,23 @@
-//! The state of one peer: where it is dialled, the connection in use, and whether it is a member.
+//! The state of one peer: where it is dialled, the connection in use, and whether it is a member, whose raft
+//! messages this node accepts.
 //!
 //! Not here: who changes that state (`super::pairing`), and the rules for it (`super::link`).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_wire::address::Address;
 use tidelog_wire::ids::NodeId;
 use tokio::sync::{Semaphore, watch};
 
-use super::directory::{Directory, Seen};
+use super::directory::{Directory, NodeStart};
 use super::error::TransportError;
 use super::lanes::{LaneStream, Outbox};
 use super::link::{LinkFacts, admit, judge};
-use super::network::{Dropped, LinkCounts};
+use super::network::{DropReason, LinkCounts};
 use super::pieces::Pieces;
 
 /// Limit of open RPCs to one peer.
@@ -53,7 +55,7 @@ pub(super) struct Peer {
 #[derive(Debug, Default)]
 pub(super) struct PeerState {
     pub(super) link: Option<Link>,
-    pub(super) seen: Option<Seen>,
+    pub(super) seen: Option<NodeStart>,
     /// Number of the newest connection.
     pub(super) serial: u64,
     /// The last logged reason why the peer is a guest.
@@ -115,16 +117,16 @@ impl Peer {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, PeerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
-    pub(super) fn push(&self, stream: LaneStream, head: Bytes, message: Pieces) -> Result<(), Dropped> {
+    pub(super) fn push(&self, stream: LaneStream, head: Bytes, message: Pieces) -> Result<(), DropReason> {
         let mut state = self.state();
-        let link = state.link.as_mut().ok_or(Dropped::NotConnected)?;
+        let link = state.link.as_mut().ok_or(DropReason::NotConnected)?;
         if !link.is_member() {
-            return Err(Dropped::Guest);
+            return Err(DropReason::Guest);
         }
-        if link.outbox.push(stream, head, message) { Ok(()) } else { Err(Dropped::Full) }
+        if link.outbox.push(stream, head, message) { Ok(()) } else { Err(DropReason::Full) }
     }
 
     /// What QUIC has counted on the connection, if the peer is a member.

@@ -1,7 +1,9 @@
-//! An encoded message whose large parts are not copied.
+//! Encodes a raft message without copying its large entries.
 //!
-//! A leader sends each entry to all followers, while it holds the lock of the core. So it encodes only the fields around a
-//! large entry, and the transport sends the entry's own buffer between them. Protobuf allows fields in any order.
+//! A leader sends each entry to all followers, while it holds the lock of the raft core. A copy for each
+//! follower would delay all raft groups. So the leader encodes only the fields around a large entry, and the
+//! transport sends the entry's own buffer between these fields. The result is valid, because Protobuf allows
+//! fields in any order.
 
 use bytes::{BufMut as _, Bytes};
 use protobuf::{Message as _, ProtobufResult};

@@ -1,9 +1,10 @@
 //! The [`Network`] of a server: starts the QUIC endpoint and its tasks, and ends them.
 
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use quinn::Runtime as _;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::Protocol;
@@ -15,12 +16,12 @@ use super::bulk::BulkReader;
 use super::directory::Directory;
 use super::error::TransportError;
 use super::frames::{Fullness, Kind};
-use super::network::{AskSource, BulkSource, Dropped, Later, LinkCounts, Network, Transfer};
+use super::network::{AskSource, BoxFuture, BulkSource, DropReason, LinkCounts, Network, Transfer};
 use super::offload::OffloadSocket;
 use super::pairing;
 use super::pieces::Pieces;
 use super::settings::{PeerEvents, TransportConfig};
-use super::shared::{Echoes, HANDSHAKES_MAX, Shared};
+use super::shared::{Echoes, HANDSHAKES_MAX, TransportState};
 use crate::core::Lane;
 use crate::metrics::TransportMetrics;
 
@@ -32,10 +33,10 @@ const GOODBYE: Duration = Duration::from_millis(300);
 /// The connections of one node to all others. They are closed when it is dropped, or by [`Network::stop`].
 #[derive(Debug)]
 pub struct Transport {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<TransportState>,
 }
 
-/// Stops the tasks, which keep `Shared` alive.
+/// Stops the tasks, which keep `TransportState` alive.
 impl Drop for Transport {
     fn drop(&mut self) {
         self.shared.close();
@@ -82,7 +83,7 @@ impl Transport {
         drop(entered);
         endpoint.set_default_client_config(client);
         let seeds = peers.into_iter().filter(|(node, _)| *node != hello.node).collect();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TransportState {
             hello,
             session,
             endpoint,
@@ -115,7 +116,7 @@ impl Transport {
 }
 
 impl Network for Transport {
-    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), Dropped> {
+    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), DropReason> {
         self.shared.push(to, lane, Kind::Raft(group), message)
     }
 
@@ -129,7 +130,7 @@ impl Network for Transport {
         }
     }
 
-    fn ask(&self, node: NodeId, request: Bytes) -> Later<'_, Result<Bytes, TransportError>> {
+    fn ask(&self, node: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, TransportError>> {
         Box::pin(self.shared.ask(node, request))
     }
 
@@ -138,7 +139,7 @@ impl Network for Transport {
         from: NodeId,
         request: Bytes,
         position: u64,
-    ) -> Later<'_, Result<Box<dyn Transfer>, TransportError>> {
+    ) -> BoxFuture<'_, Result<Box<dyn Transfer>, TransportError>> {
         Box::pin(async move {
             let transfer: Box<dyn Transfer> = Box::new(self.shared.fetch(from, request, position).await?);
             Ok(transfer)
@@ -150,7 +151,7 @@ impl Network for Transport {
         to: NodeId,
         payload: &'a [u8],
         within: Duration,
-    ) -> Later<'a, Result<(), TransportError>> {
+    ) -> BoxFuture<'a, Result<(), TransportError>> {
         Box::pin(self.shared.echo(to, payload, within))
     }
 
@@ -185,7 +186,7 @@ impl Network for Transport {
         Arc::clone(&self.shared.metrics)
     }
 
-    fn stop(&self) -> Later<'_, ()> {
+    fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.shared.close();
             if timeout(GOODBYE, self.shared.endpoint.wait_idle()).await.is_err() {
@@ -196,7 +197,7 @@ impl Network for Transport {
 }
 
 impl Transfer for BulkReader {
-    fn next(&mut self) -> Later<'_, Result<Option<Bytes>, TransportError>> {
+    fn next(&mut self) -> BoxFuture<'_, Result<Option<Bytes>, TransportError>> {
         Box::pin(self.next())
     }
 }

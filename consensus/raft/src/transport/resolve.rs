@@ -1,12 +1,12 @@
 //! Resolves the addresses of a peer for each attempt to connect.
 //!
-//! A machine may return with another IP address under its old host name, so a result is valid for
-//! one attempt only. Three problems of a lookup must not delay anything else:
-//! - It hangs. Each name has at most one running lookup, and the next attempt waits for the same
-//!   one.
-//! - It fails. Then the last known addresses are used, so that a DNS outage does not separate nodes
+//! A machine may return with another IP address under its old host name, so a result is valid for one attempt
+//! only. A lookup can go wrong in three ways, and none may delay anything else:
+//! - The lookup hangs. Each name has at most one running lookup, and the next attempt waits for the same
+//!   lookup.
+//! - The lookup fails. Then the last known addresses are used, so that a DNS outage does not separate nodes
 //!   that have not moved.
-//! - It is outdated. The certificate proves the node's identity, and the next attempt resolves the
+//! - The result is outdated. The certificate proves the node's identity, and the next attempt resolves the
 //!   name again.
 
 use std::fmt;

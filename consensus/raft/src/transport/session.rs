@@ -1,8 +1,12 @@
-//! One connection to one peer, from its hello to its end.
+//! Runs one connection to one peer, from the end of its handshake until it closes.
 //!
-//! A session runs these tasks: send both lanes, receive both lanes, serve RPCs and bulk transfers.
-//! Lane messages of a guest are read and dropped. When one task ends, the session ends. A violation
-//! closes the connection, and the peer gets the reason. So does the revocation of its certificate.
+//! A connection that works only in part would lose messages unnoticed. So a **session** runs all tasks of a
+//! connection together, and ends when any task ends. One task sends raft messages, one receives them, and one
+//! serves RPCs and transfers of files. If the peer is a *guest*, which does not count as a member of the
+//! cluster, its raft messages are read and dropped.
+//!
+//! If the peer violates the protocol, or its certificate is revoked, the session closes the connection and
+//! tells the peer the reason.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -11,14 +15,14 @@ use tokio::task::JoinSet;
 
 use super::bulk;
 use super::ended_process::process_ended;
-use super::error::{Remote, TransportError};
+use super::error::{RemoteEnd, TransportError};
 use super::lanes::{self, Drains};
 use super::link::LinkFacts;
-use super::shared::Shared;
+use super::shared::TransportState;
 
 /// Runs until the connection ends, closes it, and returns the reason.
 pub(super) async fn run(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportState>,
     connection: &quinn::Connection,
     facts: LinkFacts,
     drains: Drains,
@@ -31,7 +35,7 @@ pub(super) async fn run(
     tasks.spawn(bulk::serve(Arc::clone(shared), connection.clone(), facts, member));
 
     let cause = tokio::select! {
-        source = connection.closed() => TransportError::from_closed(Remote::Node(node), source),
+        source = connection.closed() => TransportError::from_closed(RemoteEnd::Node(node), source),
         ended = tasks.join_next() => match ended {
             Some(Ok(cause)) => cause,
             Some(Err(_)) | None => TransportError::Stopped,

@@ -1,10 +1,12 @@
-//! The state that all tasks of a transport share: its endpoint, its peers, its limits and its open echoes.
+//! The state that all tasks of a transport share: its endpoint, its peers, its limits and its open echoes
+//! (messages that measure a round trip).
 //!
 //! Not here: the tasks (`super::pairing`, `super::session`), and the start (`super::quic`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::{Credentials, TlsError};
 use tidelog_wire::address::Address;
@@ -18,7 +20,7 @@ use super::error::STOPPING;
 use super::frames::{Kind, encode_head};
 use super::hello::HelloFrame;
 use super::lanes::LaneStream;
-use super::network::{AskSource, BulkSource, Dropped};
+use super::network::{AskSource, BulkSource, DropReason};
 use super::peer::{Peer, Route};
 use super::pieces::Pieces;
 use super::resolve::Resolver;
@@ -34,7 +36,7 @@ const PEERS_MAX: usize = 2048;
 const UNDER_WAY_MAX: usize = 64;
 
 /// State shared by all tasks of a transport.
-pub(super) struct Shared {
+pub(super) struct TransportState {
     pub(super) hello: Identity,
     /// Random number of this process. It is part of the hello.
     pub(super) session: u64,
@@ -42,7 +44,7 @@ pub(super) struct Shared {
     /// The smaller one of the two buffers of its socket.
     pub(super) socket_buffer_bytes: Option<u64>,
     pub(super) credentials: Credentials,
-    /// Those of the directory. Each session waits for a change.
+    /// The revoked certificates of the directory. Each session waits for a change.
     pub(super) revoked: watch::Sender<Arc<Revocations>>,
     /// The peers that have refused the last connection because another machine has the id of this node.
     pub(super) id_taken_at: watch::Sender<BTreeSet<NodeId>>,
@@ -66,23 +68,23 @@ pub(super) struct Shared {
     pub(super) stopping: watch::Sender<bool>,
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for TransportState {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Transport").field("hello", &self.hello).finish_non_exhaustive()
     }
 }
 
-impl Shared {
+impl TransportState {
     pub(super) fn directory(&self) -> RwLockReadGuard<'_, Directory> {
-        self.directory.read().unwrap_or_else(PoisonError::into_inner)
+        self.directory.read()
     }
 
     pub(super) fn peers(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Arc<Peer>>> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner)
+        self.peers.read()
     }
 
     fn peers_mut(&self) -> RwLockWriteGuard<'_, BTreeMap<NodeId, Arc<Peer>>> {
-        self.peers.write().unwrap_or_else(PoisonError::into_inner)
+        self.peers.write()
     }
 
     pub(super) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
@@ -166,16 +168,18 @@ impl Shared {
         lane: Lane,
         kind: Kind,
         message: impl Into<Pieces>,
-    ) -> Result<(), Dropped> {
+    ) -> Result<(), DropReason> {
         let message = message.into();
-        let head = encode_head(kind, message.bytes()).ok_or(Dropped::TooLarge)?;
+        let head = encode_head(kind, message.bytes()).ok_or(DropReason::TooLarge)?;
         let stream = LaneStream::of(lane, kind.group());
-        let pushed = self.peers().get(&to).ok_or(Dropped::Unknown)?.push(stream, head, message);
+        let pushed = self.peers().get(&to).ok_or(DropReason::Unknown)?.push(stream, head, message);
         pushed.inspect_err(|dropped| {
             let counter = match dropped {
-                Dropped::Full => self.metrics.dropped_full(),
-                Dropped::Guest => self.metrics.dropped_guest(),
-                Dropped::NotConnected | Dropped::Unknown | Dropped::TooLarge => self.metrics.dropped_down(),
+                DropReason::Full => self.metrics.dropped_full(),
+                DropReason::Guest => self.metrics.dropped_guest(),
+                DropReason::NotConnected | DropReason::Unknown | DropReason::TooLarge => {
+                    self.metrics.dropped_down()
+                }
             };
             counter.inc();
         })
@@ -194,33 +198,33 @@ impl Shared {
 /// The open echoes of this node.
 #[derive(Debug, Default)]
 pub(super) struct Echoes {
-    state: Mutex<State>,
+    state: Mutex<EchoState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct EchoState {
     next: u64,
     waiting: BTreeMap<u64, (NodeId, oneshot::Sender<()>)>,
 }
 
 /// An open echo. Dropping it cancels the wait.
-pub(super) struct Waiting<'a> {
+pub(super) struct PendingEcho<'a> {
     echoes: &'a Echoes,
     pub(super) number: u64,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingEcho<'_> {
     fn drop(&mut self) {
         self.echoes.locked().waiting.remove(&self.number);
     }
 }
 
 impl Echoes {
-    fn locked(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn locked(&self) -> MutexGuard<'_, EchoState> {
+        self.state.lock()
     }
 
-    pub(super) fn begin(&self, to: NodeId) -> Option<(Waiting<'_>, oneshot::Receiver<()>)> {
+    pub(super) fn begin(&self, to: NodeId) -> Option<(PendingEcho<'_>, oneshot::Receiver<()>)> {
         let mut state = self.locked();
         if state.waiting.len() >= UNDER_WAY_MAX {
             return None;
@@ -230,7 +234,7 @@ impl Echoes {
         let number = state.next;
         state.next = state.next.wrapping_add(1);
         state.waiting.insert(number, (to, tell));
-        Some((Waiting { echoes: self, number }, told))
+        Some((PendingEcho { echoes: self, number }, told))
     }
 
     pub(super) fn answered(&self, from: NodeId, number: u64) {

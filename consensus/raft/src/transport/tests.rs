@@ -72,7 +72,7 @@ impl PeerEvents for Recorder {
 struct Echo;
 
 impl AskSource for Echo {
-    fn ask(&self, _: Asker, request: Bytes) -> LaterAnswer {
+    fn ask(&self, _: Asker, request: Bytes) -> AnswerFuture {
         Box::pin(std::future::ready(Ok(request)))
     }
 }
@@ -209,7 +209,7 @@ fn numbered(number: u32) -> Bytes {
 async fn reach(from: &TestNode, to: u64, other: &mut TestNode, text: &'static [u8]) {
     loop {
         let sent = from.transport.send(NodeId(to), Lane::Control, GROUP, Bytes::from_static(text).into());
-        assert!(matches!(sent, Ok(()) | Err(Dropped::NotConnected)), "{sent:?}");
+        assert!(matches!(sent, Ok(()) | Err(DropReason::NotConnected)), "{sent:?}");
         let arrived = timeout(Duration::from_millis(100), other.message()).await;
         if arrived.is_ok_and(|(_, _, bytes)| bytes == text) {
             return;
@@ -275,7 +275,7 @@ async fn the_largest_message_arrives_and_a_larger_one_is_not_sent() {
     let (_, _, bytes) = one.message().await;
     assert!(bytes == largest, "{} bytes arrived", bytes.len());
     let larger = Bytes::from(vec![7; MESSAGE_BYTES_MAX + 1]);
-    assert_eq!(zero.transport.send(NodeId(1), Lane::Append, GROUP, larger.into()), Err(Dropped::TooLarge));
+    assert_eq!(zero.transport.send(NodeId(1), Lane::Append, GROUP, larger.into()), Err(DropReason::TooLarge));
 }
 
 /// Both nodes dial at the same moment, repeatedly. Each time they must choose the same connection.
@@ -312,7 +312,7 @@ async fn a_restarted_peer_is_connected_again_with_its_new_boot_epoch() {
 
     // If the nodes had two connections, the second one may end later.
     let send = || zero.transport.send(NodeId(1), Lane::Append, GROUP, Bytes::new().into());
-    eventually_async("the peer is gone", async || send() == Err(Dropped::NotConnected)).await;
+    eventually_async("the peer is gone", async || send() == Err(DropReason::NotConnected)).await;
     eventually_async("the old socket is closed", async || UdpSocket::bind(addresses[1]).map(drop)).await;
 
     let mut one = start(&authority, hello(1, 2), &addresses);

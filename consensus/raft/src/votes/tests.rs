@@ -28,7 +28,7 @@ fn new_disk() -> SimDisk {
     disk
 }
 
-fn open(disk: &SimDisk) -> (Votes, VotesFound) {
+fn open(disk: &SimDisk) -> (Votes, RecoveredVotes) {
     Votes::open(disk.storage().as_ref(), dir()).unwrap()
 }
 
@@ -36,7 +36,7 @@ fn open(disk: &SimDisk) -> (Votes, VotesFound) {
 fn the_newest_vote_of_each_group_is_there_after_a_power_cut() {
     let disk = new_disk();
     let (mut votes, found) = open(&disk);
-    assert_eq!(found, VotesFound::default());
+    assert_eq!(found, RecoveredVotes::default());
     votes.record(&[vote(0, 1, 1), vote(1, 1, 0)]).unwrap();
     votes.record(&[vote(1, 2, 3)]).unwrap();
     votes.record(&[vote(1, 3, 2), vote(7, 9, 2)]).unwrap();

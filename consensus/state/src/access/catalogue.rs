@@ -1,12 +1,14 @@
-//! Users, their permissions, quotas, and revoked certificates. Each front-end's broker reads them here.
+//! Stores and changes users, their permissions, quotas, and revoked certificates. The broker reads them here.
 //!
-//! Rules that differ only in their operations are merged. So a repeated change has no effect.
+//! A change may be repeated. Rules that differ only in their operations are merged, so a repeated change has
+//! no effect.
 //!
-//! The salts of all users belong to one cluster. A login shows the salt, and a name without a user gets one
-//! of the same cluster. So users with salts of a second cluster would be recognizable. The salts that Kafka's tools
-//! choose belong to no cluster.
+//! A login must not reveal whether a user exists. A SCRAM login shows the client the salt of the password.
+//! For an unknown name, the node makes up a salt that looks like a real one. Each salt shows which cluster
+//! has made it, so a user with the salt of a second cluster would stand out as real. So the salts of all
+//! users must belong to one cluster. The salts that Kafka's tools choose belong to no cluster.
 //!
-//! Not here: the decision about a request, which the front-ends share.
+//! Not here: checking a request against the permissions (the broker).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,8 +60,8 @@ impl Catalogue {
         self.users.iter().map(|(name, keys)| (name.as_str(), keys))
     }
 
-    /// The cluster to which the salts of all users belong. After a restore it is not this one. `None` while
-    /// no user has the salt of a cluster.
+    /// The cluster to which the salts of all users belong. After a restore, that is the cluster of the
+    /// backup. `None` while no user has the salt of a cluster.
     #[must_use]
     pub fn salt_cluster(&self) -> Option<ClusterId> {
         self.user_keys().find_map(|(name, keys)| scram::salt_cluster(keys, name))
@@ -70,7 +72,8 @@ impl Catalogue {
         self.acls.iter().map(|(key, operations)| key.with(operations.clone()))
     }
 
-    /// Whether all nodes know denials, roles and ranges. A node that has not registered yet does if such a rule exists.
+    /// Whether all nodes know denials, roles and ranges. If such a rule exists already, nodes that have not
+    /// registered yet count as knowing them.
     #[must_use]
     pub fn knows_denials(&self) -> bool {
         self.version_known() >= DENIALS_VERSION || !self.acls.keys().all(RuleKey::is_plain)
@@ -81,7 +84,7 @@ impl Catalogue {
         self.users.keys().map(String::as_str)
     }
 
-    /// All rules. It is the same value until a rule changes.
+    /// All rules. The `Arc` stays the same until a rule changes, so callers can cache by it.
     #[must_use]
     pub const fn acls(&self) -> &Arc<Acls> {
         &self.acls

@@ -1,11 +1,16 @@
-//! A restore of users, rules, quotas and revocations that anybody may repeat.
+//! Restores users, rules, quotas and revocations from a backup, so that anybody may repeat the restore.
 //!
-//! 1. From the first restored item on, each removal leaves a tombstone. That includes the removal of something that an
-//!    interrupted restore has not reached yet.
-//! 2. A restore adds only what is missing and has no tombstone. The tombstone of a user also covers its allowances.
+//! An operator may remove a user after a restore, or during it. Repeating the restore must not bring that
+//! user back.
 //!
-//! One entry checks and adds, so a removal during a restore holds too. A tombstone is a hash: a collision leaves an item
-//! out, and the restore names it. A full list may lack any removal, so it refuses every restore.
+//! 1. From the first restored item on, each removal leaves a *tombstone*, a note that the item must stay
+//!    removed. That includes the removal of an item that an interrupted restore has not reached yet.
+//! 2. A restore adds only what is missing and has no tombstone. The tombstone of a user also covers the rules
+//!    that allow this user something.
+//!
+//! One entry checks and adds an item, so a removal during a restore holds too. A tombstone is a hash: a
+//! collision leaves an item out, and the restore names that item. The list of tombstones is bounded. A full
+//! list records no further removal, so from then on apply refuses to restore any item in this way.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,8 +1,13 @@
-//! The changes that wait for the audit log.
+//! The outbox: changes of the cluster that are applied, but whose records are not in the audit log yet.
 //!
-//! The audit log may be unavailable for long, and operators must still be able to repair the cluster. So a full outbox refuses no
-//! change. It drops the oldest one of the actor that has the most, so that no actor pushes out the changes of a quieter one. Each
-//! change has a sequence number, so a dropped one leaves a visible gap.
+//! The audit log may be unavailable for long, and operators must still be able to repair the cluster. So a
+//! full outbox refuses no change. It drops the oldest item of the *actor* (the user or client that asked for
+//! a change) that has the most items. So no actor pushes out the items of a quieter actor. The dropped change
+//! stays applied, but gets no record. Each change has a sequence number, so a dropped change leaves a visible
+//! gap.
+//!
+//! Not here: the broker refuses the changes of clients that may not alter the cluster, long before the outbox is
+//! full (`AuditLogBehind`).
 
 use std::collections::BTreeMap;
 

@@ -1,16 +1,18 @@
-//! Changes of an existing channel: its settings, and more partitions.
+//! Changes an existing channel while clients use it: its settings, and more partitions.
 //!
-//! **Settings** belong to one generation. The next one of the name begins with the defaults. With a new value
-//! of `delete.unused.ms`, the time without use begins anew.
+//! **Settings** end with their channel. The next channel of the same name begins with the defaults.
+//! `delete.unused.ms` deletes a channel that nobody has used for that long. If its value changes, that time
+//! is counted from zero again.
 //!
 //! **Partitions** are added in two steps, and the channel stays active:
-//! 1. The catalogue places the new logs on groups.
-//! 2. Each of these groups opens its logs, and reports the number of partitions for which it has
-//!    opened all of them. A repeated report from before the change has a smaller number, so it does
-//!    not count for the new logs.
+//! 1. The catalogue (the cluster's metadata) places the new logs on raft groups.
+//! 2. Each of these raft groups opens its logs. Its report names the number of partitions that the channel
+//!    had then. For example, a channel grows from 4 to 6 partitions. A repeated older report names 4, so it
+//!    does not count for the new logs.
 //!
-//! **Old channels.** A group that has closed many channels treats every old generation as closed
-//! ([`CLOSED_MAX`]). So an old channel gets new partitions only on groups that have one of its
+//! **Old channels.** A raft group remembers only [`CLOSED_MAX`] deleted channels. It treats every older
+//! channel as deleted unless it has an open log of that channel, and would not open a new log for it. So a
+//! channel with that many newer channels gets new partitions only on raft groups that already have one of its
 //! logs.
 
 use tidelog_wire::ids::{Generation, GroupId};
@@ -72,8 +74,9 @@ impl Catalogue {
             .collect()
     }
 
-    /// Removes the recorded use of each channel whose limit is not the one `before`. It was recorded only as
-    /// often as the old limit needs.
+    /// Removes `last.used.ms` from each channel whose `delete.unused.ms` differs from its value in `before`.
+    /// The nodes have updated that time only as often as the old limit needs, so it may be too old for the
+    /// new limit.
     pub(super) fn forget_uses(&mut self, before: Vec<(Generation, i64)>) {
         for (generation, limit) in before {
             let Some(channel) = self.channels.get(&generation) else { continue };
@@ -115,6 +118,10 @@ impl Catalogue {
         if groups.len() < items(more) {
             return Err(Refusal::TooManyPartitions { asked: more, max: 0 });
         }
+        debug_assert!(
+            groups.iter().all(|group| !self.is_group_lost(*group)),
+            "no new log is placed on a lost raft group"
+        );
         Ok(groups)
     }
 

@@ -1,9 +1,10 @@
-//! One generation of a channel: its settings, and the states from creation to deletion.
+//! One channel: its settings, and its states from creation to deletion. If the name is used again after a
+//! deletion, that is another channel, with a higher number (*generation*).
 //!
-//! The catalogue records the *intent*. The groups that have the logs carry it out and report back.
-//! So there are two waiting states, `Creating` and `Deleting`, and a channel takes records only
-//! between them. A channel to which partitions are added stays active while its groups open the new
-//! logs.
+//! The catalogue (the cluster's metadata) cannot open or close logs itself. It records that the channel
+//! should exist or be deleted. The raft groups that have the logs open or close them, and report back. So
+//! there are two waiting states, `Creating` and `Deleting`, and a channel takes records only between them. A
+//! channel to which partitions are added stays active while its raft groups open the new logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

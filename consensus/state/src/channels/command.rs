@@ -1,9 +1,10 @@
-//! The parts of the commands that create and change channels.
+//! The parts of the commands that create and change channels: the new channel, where its logs begin, and what
+//! changes.
 
 use tidelog_wire::ids::{ChannelUuid, Offset};
 use tidelog_wire::{encode_enum, encode_struct};
 
-use super::ends::Beginning;
+use super::ends::LogBeginning;
 use super::settings::Settings;
 use crate::channels::settings::Setting;
 
@@ -19,7 +20,7 @@ encode_enum! {
         /// Where their sources begin, by partition: the records are copied from elsewhere. An earlier generation
         /// of the name leaves nothing. New records get leader epochs above `epoch_base`, which must be above
         /// those of the source.
-        3 = Restored { begins: Vec<Beginning>, epoch_base: i32 },
+        3 = Restored { begins: Vec<LogBeginning>, epoch_base: i32 },
     }
 }
 

@@ -1,7 +1,12 @@
-//! Default settings: they apply to all channels whose names begin alike, now and later.
+//! Default settings for all channels whose names have a common prefix.
 //!
-//! A channel has its own value of a setting, if somebody has set one. Otherwise the default with the
-//! longest matching prefix counts. The empty prefix matches every channel. No default counts for the audit log.
+//! Operators want to set a value once for many channels, also for channels that clients create later. So the
+//! catalogue (the cluster's metadata) stores defaults by name prefix, and looks them up whenever a setting is
+//! needed.
+//!
+//! For each setting, a channel's own value counts first. Otherwise the default with the longest matching
+//! prefix counts. For example, the channel `logs.web` takes a value of the prefix `logs.` before a value of
+//! the empty prefix, which matches every channel. No default counts for the audit log.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -50,6 +55,10 @@ impl Catalogue {
                 all.to_mut().change(defaults.clone(), &[]);
             }
         }
+        debug_assert!(
+            own.iter().all(|(setting, value)| all.get(setting) == Some(value)),
+            "no default overrides a value of the channel"
+        );
         EffectiveSettings(all)
     }
 

@@ -1,15 +1,18 @@
-//! The ends of closed logs. The name's next generation continues there.
+//! The ends of closed logs, where the next channel of the same name continues.
 //!
-//! A deleted channel leaves the end offset of each partition and the names of its cursors. The
-//! groups report them to the catalogue, and the catalogue gives them to the logs of the next
-//! generation. So a consumer that continues by name misses no record.
+//! A consumer knows a channel by its name, and may keep its offset when the channel is deleted and created
+//! again. If the new log began at 0, a consumer at offset 100 would miss the first 100 records.
+//!
+//! So a deleted channel leaves the end offset of each partition, and the names of its cursors (named read
+//! positions). The raft groups report them to the catalogue (the cluster's metadata), and the catalogue gives
+//! them to the logs of the next channel with that name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{Chain, Generation, LeaderEpoch, Offset, Partition};
 
-/// Maximum number of cursors that one channel passes on from one group.
+/// Maximum number of cursors that one channel passes on from one raft group.
 pub const CURSORS_CONTINUED_MAX: usize = 4096;
 
 /// The end of a closed log, where the next generation's log begins.
@@ -25,7 +28,7 @@ pub struct LogEnd {
 /// cursors.
 pub type Ends = BTreeMap<Partition, LogEnd>;
 
-/// The closed logs of one generation on one group.
+/// The closed logs of one generation on one raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClosedLogs {
     /// The generation.
@@ -39,7 +42,7 @@ pub struct ClosedLogs {
 /// The beginning of a log whose records are copied from elsewhere: the first offset of the source, and
 /// its chain there. So the copy proves its history with the same chains as the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Beginning {
+pub struct LogBeginning {
     /// The first offset.
     pub offset: Offset,
     /// The chain of all history before it.
@@ -47,7 +50,7 @@ pub struct Beginning {
 }
 
 encode_struct! {
-    Beginning { offset, chain }
+    LogBeginning { offset, chain }
     LogEnd { offset, cursors: set CURSORS_CONTINUED_MAX }
     ClosedLogs { generation, last_epoch, ends }
 }

@@ -1,25 +1,31 @@
-//! Channels and their generations.
+//! Creates and deletes channels, and numbers them with generations.
 //!
-//! **Leader epochs across generations.** The next generation of a name must use leader epochs above
-//! those of the previous one. So the reports of closed logs include their last leader epoch, and
-//! `ended` stores the highest one with the name. The number of stored generations is bounded: the
-//! oldest ones beyond [`ENDED_GENERATIONS_MAX`] are merged into one epoch floor. Every name that is
-//! no longer stored starts above this floor.
+//! A name can be used again after a deletion, and clients may not notice the change. So each channel gets a
+//! new *generation*, a number that is never used again. The catalogue (the cluster's metadata) remembers how
+//! the earlier generation of its name has ended.
 //!
-//! **Offsets across generations.** The logs of a new channel begin where those of the name's previous
-//! generation ended, unless the creation names an offset. So a consumer that continues by name
-//! skips nothing. `ends` has the ends of names that are not in use.
+//! **Leader epochs across generations.** Kafka clients ignore a leader epoch below the epochs that they have
+//! seen. So the next generation of a name must use higher epochs than the previous generation. The reports of
+//! closed logs include their last leader epoch, and the catalogue stores the highest epoch with the deleted
+//! generation. The number of stored generations is bounded: the oldest generations beyond
+//! [`ENDED_GENERATIONS_MAX`] are dropped, and only their highest epoch stays, as a floor. Every name that is
+//! not stored starts above this floor.
 //!
-//! **Restored channels.** A consumer that has read the source may continue here. It asks where its last leader
-//! epoch ends, to learn whether the log still has the records up to its position. Copied records have epoch 0,
-//! and new records have epochs above those of the source. So the answer is the end of the copied records.
+//! **Offsets across generations.** The logs of a new channel begin where the logs of the previous generation
+//! ended, unless the creation names an offset. So a consumer that continues by name skips nothing. The
+//! catalogue keeps these ends for recently deleted names (`super::recent_ends`).
 //!
-//! **Requests for an ended generation** get the current generation of its name. Every node can
-//! answer this, also after a restart, as long as the ended generation is stored.
+//! **Restored channels.** A consumer that has read the original channel may continue in its restored copy. It
+//! asks where its last leader epoch ends (KIP-320), to learn whether the log still has the records up to its
+//! position. Copied records have epoch 0, and new records have epochs above the epochs of the original. So
+//! the answer is the end of the copied records.
 //!
-//! **Missing reports.** A channel tracks which of its groups still have to report. It becomes
-//! active, or is deleted, with the last report. So each group's leader finds the remaining work
-//! without a look at every channel.
+//! **Requests for a deleted generation** are refused, and the client can learn the current generation of the
+//! name ([`Catalogue::successor`]). Every node knows that, also after a restart, as long as the deleted
+//! generation is stored.
+//!
+//! **Missing reports.** A channel lists the raft groups that still have to report. It becomes active, or is
+//! deleted, with the last report. So each leader finds its remaining work without a look at every channel.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -256,6 +262,20 @@ impl Catalogue {
             return Err(Refusal::TooManyPartitions { asked: new.partitions, max: 0 });
         }
 
+        debug_assert_eq!(count(groups.len()), new.partitions, "each partition has a raft group");
+        debug_assert!(
+            groups.iter().all(|group| !self.is_group_lost(*group)),
+            "no new log is placed on a lost raft group"
+        );
+        debug_assert!(
+            new.replicas.is_none_or(|asked| {
+                let mut placements = groups.iter().filter_map(|group| self.group(*group));
+                placements.all(|placement| placement.replication == Replication::fixed(asked))
+            }),
+            "a channel gets the number of replicas that it has asked for"
+        );
+        debug_assert!(!self.ended.contains_key(&generation), "an ended generation is never used again");
+
         let (ends, chains) = self.begin_at(&new.name, start, new.partitions);
         self.insert(Channel {
             generation,
@@ -297,9 +317,10 @@ impl Catalogue {
         }
     }
 
-    /// The replication of the groups for a new channel. Creates these groups if there are none. An
-    /// even number of replicas is rounded up. Without a requested number, the number
-    /// follows the size of the cluster.
+    /// The replication of the groups for a new channel. Creates such raft groups if there are none. The
+    /// creation of the channel is not refused after that, because new raft groups can always take its logs.
+    /// An even number of replicas is rounded up. Without a requested number, the number follows the size of
+    /// the cluster.
     fn replication_of(&mut self, replicas: Option<u32>) -> Result<Replication, Refusal> {
         let Some(asked) = replicas else { return Ok(Replication::Auto) };
         if asked == 0 || asked > REPLICAS_MAX {
@@ -367,9 +388,9 @@ impl Catalogue {
         Ok(())
     }
 
-    /// Places each partition on the group with the fewest logs, among those that `may` have it.
-    /// Ties are broken by a position that depends on the generation, so channels with one partition
-    /// are spread too. `super::spread` has the rule that follows this one.
+    /// Places each partition on the group with the fewest logs, among those that `may` have it. Ties are
+    /// broken by a position that depends on the generation, so channels with one partition are spread too.
+    /// Once the cluster spreads each channel by itself, the rule in `super::spread` applies instead.
     pub(super) fn choose_groups(
         &self,
         generation: Generation,
@@ -520,6 +541,10 @@ impl Catalogue {
             return false;
         }
 
+        debug_assert!(
+            self.pending_reports.get(&group).is_some_and(|pending| pending.contains(&generation)),
+            "each missing report is listed under its raft group"
+        );
         let last = channel.pending_reports.is_empty();
         if let Some(pending_reports) = self.pending_reports.get_mut(&group) {
             pending_reports.remove(&generation);
@@ -532,6 +557,11 @@ impl Catalogue {
 
     fn move_on(&mut self, generation: Generation, event: ChannelEvent) {
         let Some(channel) = self.channels.get_mut(&generation) else { return };
+        debug_assert!(channel.pending_reports.is_empty(), "a channel moves on only with its last report");
+        debug_assert!(
+            channel.state.after(event).is_some(),
+            "reports count only in the state that waits for them"
+        );
         match channel.state.after(event) {
             Some(ChannelState::Deleted) => self.finish(generation),
             Some(ChannelState::Active) => {
@@ -555,6 +585,10 @@ impl Catalogue {
             self.channels.remove_mut(&generation);
             self.balance.replicas.remove(&generation);
             self.forget_keys(generation);
+            debug_assert!(
+                !self.mirrors.was_linked(generation),
+                "the deletion of a channel has removed its link"
+            );
             debug_assert!(channel.pending_reports.is_empty(), "a channel is deleted with its last report");
             for group in &channel.groups {
                 if let Some(logs) = self.load.get_mut(group) {

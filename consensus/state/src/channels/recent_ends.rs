@@ -1,9 +1,14 @@
-//! The ends of deleted channels, bounded in number.
+//! A bounded list of the *ends* of deleted channels: the end offset and the cursor names of each partition.
+//! The next channel of the same name continues there.
 //!
-//! A data group keeps the ends of the logs that it closed until the catalogue has them. The
-//! catalogue keeps the ends of deleted names until the name is used again. Neither has a clock, so
-//! both keep the latest [`CHANNELS_ENDED_MAX`] and drop the earliest ones beyond. A name outlives
-//! the commits of its consumer groups (7 days) unless the cluster deletes more channels than that.
+//! A data group (a raft group with logs) must keep the ends of its closed logs until the catalogue (the
+//! cluster's metadata) has them. The catalogue must keep the ends of a deleted name until the name is used
+//! again, which may be never. Apply has no clock, so the ends cannot expire by age.
+//!
+//! So both keep the ends of the latest [`CHANNELS_ENDED_MAX`] channels, and drop the earliest beyond that.
+//! They keep fewer channels if these have more than 120,000 offsets and cursor names together. The ends of a
+//! name outlive the commits of its consumer groups (7 days), unless the cluster deletes more channels in that
+//! time.
 
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};

@@ -1,17 +1,18 @@
-//! Compares the intent of the catalogue with the logs of the groups, and returns the next commands.
-//! A pure function.
+//! Finds the commands that open and close the logs that the catalogue (the cluster's metadata) asks for.
 //!
-//! For each group that this node leads and whose report is missing:
+//! A creation or a deletion takes entries in several raft groups, and any leader may fail in between. So no
+//! node remembers unfinished work. Instead, a pure function compares the catalogue with the logs that exist.
+//!
+//! For each raft group that this node leads and that has not yet reported its logs as open or closed:
 //! 1. Open the logs of new channels and added partitions, and close the logs of deleted channels.
-//! 2. Report the channels whose logs on the group are all open, or all closed. The report goes to
-//!    the meta group. If another node leads that group, the report is forwarded. The leader of the
-//!    meta group also reports for each group of which it has a replica.
+//! 2. Report the channels whose logs on the raft group are all open, or all closed. The report goes to the
+//!    meta group (the raft group of the catalogue), and is forwarded if another node leads it. The leader of
+//!    the meta group also reports for each raft group of which it has a replica.
 //!
-//! The function sees only entries that are applied **here**. They are committed, so finished work
-//! stays finished. Work that looks unfinished may be done already. Every proposal is idempotent, so
-//! a needless one costs only an entry. Each call returns a bounded number of commands, and the next
-//! call continues. The cost depends only on the number of channels that are being created or
-//! deleted.
+//! The function sees only entries that are applied **on this node**. They are committed, so finished work
+//! stays finished. Work that looks unfinished may be done already. Every proposal is idempotent, so a
+//! needless proposal costs only an entry. Each call returns a bounded number of commands, and the next call
+//! continues. The cost depends only on the number of channels that are being created or deleted.
 //!
 //! Not here: when to call it, and suppressing a proposal that is still in flight.
 
@@ -56,7 +57,7 @@ pub fn reconcile(
             continue;
         }
 
-        let mut wanted = Wanted::default();
+        let mut wanted = PendingWork::default();
         for channel in catalogue.pending_on(group) {
             wanted.see(group, catalogue, channel, progress);
         }
@@ -65,15 +66,16 @@ pub fn reconcile(
     commands
 }
 
+/// The logs that one raft group must open or close, and the reports that it owes.
 #[derive(Default)]
-struct Wanted {
-    open: Bounded<OpenLog>,
-    close: Bounded<Generation>,
-    opened: Bounded<(Generation, u32)>,
-    closed: Bounded<ClosedLogs>,
+struct PendingWork {
+    open: BoundedList<OpenLog>,
+    close: BoundedList<Generation>,
+    opened: BoundedList<(Generation, u32)>,
+    closed: BoundedList<ClosedLogs>,
 }
 
-impl Wanted {
+impl PendingWork {
     fn see(
         &mut self,
         group: GroupId,
@@ -113,7 +115,8 @@ impl Wanted {
             self.open.push(begin.weight(), OpenLog { log, segment_bytes, epoch_base, begin, chain });
         }
 
-        // So the first append finds its key.
+        // In a cluster that encrypts, a new channel waits until its logs have their key. So the first append
+        // finds that key.
         let awaits_key = channel.state == ChannelState::Creating
             && catalogue.master_key().is_some()
             && channel.logs_on(group).any(|log| catalogue.reported_key(log).is_none());
@@ -146,18 +149,18 @@ impl Wanted {
 }
 
 /// As many items as fit into one command. The first one always fits.
-struct Bounded<T> {
+struct BoundedList<T> {
     items: Vec<T>,
     weight: usize,
 }
 
-impl<T> Default for Bounded<T> {
+impl<T> Default for BoundedList<T> {
     fn default() -> Self {
         Self { items: Vec::new(), weight: 0 }
     }
 }
 
-impl<T> Bounded<T> {
+impl<T> BoundedList<T> {
     fn push(&mut self, weight: usize, item: T) {
         let after = self.weight.saturating_add(weight);
         if self.items.is_empty() || (self.items.len() < LOGS_PER_ENTRY_MAX && after <= WEIGHT_PER_ENTRY_MAX) {

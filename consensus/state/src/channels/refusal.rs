@@ -1,4 +1,4 @@
-//! Why a name of a channel or of a cursor is refused.
+//! The reasons why a name of a channel or of a cursor is refused.
 
 use tidelog_wire::encode_enum;
 

@@ -1,39 +1,47 @@
 //! The number of replicas of a channel, and how it changes while the channel is in use.
 //!
-//! 1. The catalogue stores the new number. Until the last step, the groups of the channel may differ from it, and from each other.
-//! 2. The planner splits the logs off each group that stores anything that needs another number.
-//! 3. It gives each group the new number. For a lower one, the same entry names the voters that stay.
+//! Replicas belong to raft groups, and a raft group may store several channels. Changing its number of
+//! replicas would change all these channels. So a change takes three steps:
+//! 1. The catalogue (the cluster's metadata) stores the new number. Until the last step, the raft groups of
+//!    the channel may differ from this number, and from each other.
+//! 2. A raft group may also store consumer groups, or channels that need another number. The *planner*, which
+//!    runs on the leader of the catalogue's raft group, then moves the logs of this channel to a new raft
+//!    group (a *split*).
+//! 3. The planner gives each raft group the new number. For a lower number, the same entry names the voters
+//!    that stay.
 //!
-//! Step 3 checks the content of the group again. So a late plan never takes replicas from another channel, or from consumer groups.
+//! Apply checks the content of the raft group again in step 3. So a late plan never takes replicas from
+//! another channel, or from consumer groups.
 
 use std::collections::BTreeSet;
 
 use tidelog_wire::ids::{Generation, GroupId, ReplicaId};
 
 use super::{Channel, REPLICAS_MAX};
-use crate::cluster::{GROUPS_MAX, Replication, Want};
+use crate::cluster::{GROUPS_MAX, Replication, WantedRole};
 use crate::command::items;
 use crate::machine::catalogue::{Catalogue, count};
 use crate::outcome::{Outcome, Refusal};
 
-/// Changes of replicas leave so many groups for new nodes and channels.
+/// Changes of replicas leave so many raft groups for new nodes and channels.
 const GROUPS_RESERVED: u32 = 64;
 
 impl Catalogue {
-    /// The replication that a channel should have. After a change, its groups follow one by one.
+    /// The replication that a channel should have. After a change, its raft groups follow one by one.
     #[must_use]
     pub fn replication(&self, channel: &Channel) -> Replication {
         let changed = self.balance.replicas.get(&channel.generation).copied().map(Replication::Fixed);
         changed.unwrap_or_else(|| self.first_replication(channel))
     }
 
-    /// The replication of the group with the first partition.
+    /// The replication of the raft group with the first partition.
     pub(super) fn first_replication(&self, channel: &Channel) -> Replication {
         let first = channel.groups.first().and_then(|group| self.groups.get(group));
         first.map_or(Replication::Auto, |placement| placement.replication)
     }
 
-    /// The groups that cannot change to `copies` replicas: they may store consumer groups, or a channel that needs another number.
+    /// The raft groups that cannot change to `copies` replicas: they may store consumer groups, or a channel
+    /// that needs another number.
     #[must_use]
     pub fn groups_unfit_for(&self, copies: u32) -> BTreeSet<GroupId> {
         let others = self
@@ -45,8 +53,8 @@ impl Catalogue {
         others.flat_map(|channel| channel.groups.iter().copied()).chain(coordinators).collect()
     }
 
-    /// The groups that a change of replicas has given a number of voters that they do not have yet. They take no other channel,
-    /// because its first records would have fewer copies than it has asked for.
+    /// The raft groups that a change of replicas has given a number of voters that they do not have yet. They
+    /// take no other channel, because its first records would have fewer copies than it has asked for.
     pub(crate) fn groups_short_of_voters(&self) -> BTreeSet<GroupId> {
         let short = self.groups().filter(|(_, placement)| {
             placement
@@ -129,8 +137,12 @@ impl Catalogue {
             let leaving = placement
                 .replicas
                 .iter_mut()
-                .filter(|(id, one)| one.want == Want::Voter && !staying.contains(id));
-            leaving.for_each(|(_, replica)| replica.want = Want::Gone);
+                .filter(|(id, one)| one.want == WantedRole::Voter && !staying.contains(id));
+            leaving.for_each(|(_, replica)| replica.want = WantedRole::Gone);
+            debug_assert!(
+                (1..=items(copies)).contains(&placement.voters()),
+                "a raft group keeps a voter, and no more voters than it was asked for"
+            );
         }
         Ok(Outcome::Noted)
     }

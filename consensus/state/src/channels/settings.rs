@@ -1,11 +1,13 @@
-//! The settings of a channel. Names and values are those of Kafka's topic settings.
+//! The settings of a channel.
 //!
-//! `table` lists every [`Setting`], and `values` reads and writes their values. The catalogue stores
-//! only the values that somebody has set. The others have their defaults, also after an upgrade that
-//! changes a default.
+//! Kafka's tools must be able to configure a channel, so names and values are those of Kafka's topic
+//! settings. `table` lists every [`Setting`], and `values` reads and writes their values.
 //!
-//! Not here: defaults by name prefix (`super::defaults`), and the checks that need to know the
-//! cluster (the broker).
+//! The catalogue (the cluster's metadata) stores only the values that somebody has set. The other settings
+//! have their defaults, also after an upgrade that changes a default.
+//!
+//! Not here: defaults by name prefix (`super::defaults`), and the checks that need to know the cluster (the
+//! broker).
 
 mod table;
 #[cfg(test)]

@@ -1,7 +1,13 @@
-//! Spreads the new partitions of one channel over nodes and groups.
+//! Spreads the new partitions of one channel over nodes and raft groups.
 //!
-//! Release 0.1 takes the group with the fewest logs of all channels. That is as good while all groups have about equally many.
-//! Every replica and every replay of an entry must choose alike. So this rule begins with an entry: the first `PreferLeaders`.
+//! Release 0.1 puts each partition on the raft group with the fewest logs of all channels. That spreads a
+//! channel well only while all raft groups have about equally many logs. Otherwise one raft group can get
+//! most of its partitions. The rule here first counts only the partitions of the channel itself. It prefers
+//! the raft group whose leader leads the fewest of them, then the raft group whose nodes store the fewest,
+//! then the raft group that has the fewest.
+//!
+//! Every replica and every replay of an entry must choose alike. So the new rule takes effect at a fixed
+//! place in the raft log: with the first `PreferLeaders` command, which release 0.1 never proposes.
 
 use std::collections::BTreeMap;
 

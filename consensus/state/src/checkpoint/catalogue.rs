@@ -1,6 +1,9 @@
-//! The encoding of the catalogue in a checkpoint of the meta group.
+//! The encoding of the catalogue (the cluster's metadata) in a checkpoint of its raft group.
 //!
-//! Derived collections (names in use, number of logs on each group) are not stored; decoding builds
+//! Older releases must be able to read a catalogue that uses no newer feature. So the encoder writes the
+//! oldest format version that has all of its content.
+//!
+//! Derived collections (names in use, number of logs on each raft group) are not stored, and decoding builds
 //! them again. Decoding rejects an inconsistent catalogue.
 
 use std::collections::BTreeMap;
@@ -34,7 +37,8 @@ use crate::splits::Lineage;
 
 /// Format version of a machine's state in a checkpoint.
 pub(super) const STATE_VERSION: u16 = 1;
-/// The version of a catalogue with quotas. Every other one has the first version, which release 0.1 reads.
+/// The version of a catalogue with quotas. A catalogue that needs neither this nor a later version has
+/// version 1, which release 0.1 reads.
 const WITH_QUOTAS: u16 = 2;
 /// The version of a catalogue with share groups.
 const WITH_SHARE_GROUPS: u16 = 3;
@@ -103,7 +107,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, 9 with mirrors or read-only channels, 10 with encryption, 11 with cluster settings, or 12 with an audit log; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, 4 after a restore of access, 5 with an archive in a directory, 6 with splits, 7 with a balance, 8 with a name, 9 with mirrors or read-only channels, 10 with encryption, 11 with cluster settings, 12 with an audit log, or 13 with scheduled backups; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -143,6 +147,7 @@ impl Catalogue {
     /// | `links`           | list | generation (8), text mirror, topic id (16), first revision (8), halted (1), optional promotion as in entries; ascending by generation |
     /// | `revisions`       | list | generation (8), revision of its mode (8); ascending |
     /// | `unsettled`       | list | generation (8), list of partitions (4) that have not reported this revision; ascending |
+    /// | `detached`        | list | generation (8) of a channel whose mirror is deleted; ascending |
     /// | `keys`            | list | from version 10 on, optional: see `docs/formats/raft-log.md` |
     /// | `cluster_settings` | list | from version 11 on: see `docs/formats/raft-log.md` |
     /// | `audit`           | list | from version 12 on, optional: generation (8), last sequence number (8), list of: sequence number (8), event, optional text address; ascending |

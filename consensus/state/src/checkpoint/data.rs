@@ -1,4 +1,8 @@
-//! The encoding of a data group's state in a checkpoint. The checkpoint stores the logs itself.
+//! The encoding of a data group's state in a checkpoint. The engine's part of the checkpoint stores the logs
+//! themselves.
+//!
+//! Older releases must be able to read a state that uses no newer feature. So the encoder writes the oldest
+//! format version that has all of its content.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +20,13 @@ use crate::queues::{Queue, QueueKey, Queues};
 use crate::splits::Splits;
 use crate::transactions::{Participant, TransactionState};
 
-/// Maximum number of logs in a group.
+/// Maximum number of logs in a raft group.
 pub const LOGS_PER_GROUP_MAX: u32 = 50_000;
 
 /// Marks the state in a checkpoint as that of a data machine.
 const KIND_DATA: u8 = 2;
-/// The version of a state with transactions. Any other state keeps version 1, which release 0.1 reads.
+/// The version of a state with transactions. A state that needs neither this nor a later version has version
+/// 1, which release 0.1 reads.
 const WITH_TRANSACTIONS: u16 = 2;
 /// The version of a state with work queues.
 const WITH_QUEUES: u16 = 3;
@@ -41,7 +46,7 @@ const WITH_ENCRYPTION: u16 = 8;
 pub struct Positions {
     /// The marks of each log that has any.
     pub marks: BTreeMap<LogId, Marks>,
-    /// The consumer groups whose offsets the group stores.
+    /// The consumer groups whose offsets the raft group stores.
     pub consumers: ConsumerState,
     /// The ends of the logs of recently deleted channels.
     pub closed_ends: BTreeMap<LogId, Offset>,
@@ -49,7 +54,7 @@ pub struct Positions {
     pub in_logs: BTreeMap<LogId, LogTransactions>,
     /// The tokens of the backups that hold commits back.
     pub holds: BTreeSet<u64>,
-    /// Whether the group is the coordinator of a transactional id, or has taken part in a transaction.
+    /// Whether the raft group is the coordinator of a transactional id, or has taken part in a transaction.
     pub has_transactions: bool,
     /// The work queues.
     pub queues: BTreeMap<QueueKey, Queue>,
@@ -82,7 +87,7 @@ impl Positions {
         self.queues.retain(|key, _| kept(key.log));
     }
 
-    /// Takes what describes the logs from a `later` state of the group. The readers stay where they are.
+    /// Takes what describes the logs from a `later` state of the raft group. The readers stay where they are.
     pub(crate) fn advance_logs(&mut self, later: Self) {
         let Self { marks, closed_ends, in_logs, holds, has_transactions, consumers: _, queues: _ } = later;
         for (log, marks) in marks {
@@ -116,7 +121,8 @@ pub(crate) struct DataState {
 }
 
 impl DataState {
-    /// Removes the marks of all logs for which `kept` is false.
+    /// Removes the marks, open transactions, producers, idempotency keys and queues of all logs for which
+    /// `kept` is false.
     pub(crate) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
         self.marks.retain(|log, _| kept(*log));
         self.in_logs.retain(|log, _| kept(*log));
@@ -298,7 +304,7 @@ mod tests {
 
     use super::*;
     use crate::channels::{Ends, LogEnd};
-    use crate::groups::{ConsumerCommand, ConsumerGroups, ConsumerOffset, MembershipChange, Opaque};
+    use crate::groups::{ConsumerCommand, ConsumerGroups, ConsumerOffset, MembershipChange, OpaqueBytes};
 
     const LOG: LogId = LogId { generation: Generation(4), partition: Partition(1) };
 
@@ -334,8 +340,9 @@ mod tests {
             remove: Vec::new(),
         });
 
-        let members = vec![("a".to_owned(), Some(Opaque("member".into())))];
-        let change = MembershipChange { epoch: 2, state: Opaque("state".into()), is_complete: true, members };
+        let members = vec![("a".to_owned(), Some(OpaqueBytes("member".into())))];
+        let change =
+            MembershipChange { epoch: 2, state: OpaqueBytes("state".into()), is_complete: true, members };
         consumers.apply(ConsumerCommand::SetMembers { name: "billing".to_owned(), claim: 9, change });
         consumers.all()
     }

@@ -1,12 +1,12 @@
-//! Syncs before a checkpoint: a log that has written much is synced at once, in the background.
+//! Syncs a log that has written much in the background, before a checkpoint needs that.
 //!
-//! If a checkpoint has to sync 64 MiB, the disk is busy for half a second. Every sync of the raft
-//! log waits behind it, and acknowledgements wait for those syncs. With pieces of [`PIECE_BYTES`],
-//! they wait for one piece only.
+//! If a checkpoint has to sync 64 MiB, the disk is busy for half a second. Every sync of the raft log waits
+//! behind it, and acknowledgements wait for the raft log. So a log is synced after each piece of
+//! [`PIECE_BYTES`], and acknowledgements wait for one piece only.
 //!
-//! Logs that have written less are synced by the checkpoint. A sync for each of a thousand logs
-//! with a few records would cost more than it saves. Correctness does not depend on these syncs:
-//! the checkpoint syncs everything that is still unsynced.
+//! The checkpoint syncs the logs that have written less. A sync for each of a thousand logs with a few
+//! records would cost more than it saves. Correctness does not depend on early syncs: the checkpoint syncs
+//! everything that is still unsynced.
 
 use std::collections::BTreeSet;
 
@@ -50,9 +50,9 @@ impl EarlySync {
 
 /// Bytes that a log has written since its last early sync.
 #[derive(Debug, Default)]
-pub(crate) struct Unsynced(usize);
+pub(crate) struct UnsyncedBytes(usize);
 
-impl Unsynced {
+impl UnsyncedBytes {
     /// Counts a write. Adds the log to `due` once a piece is full.
     pub(crate) fn wrote(&mut self, bytes: usize, log: LogId, due: &mut BTreeSet<LogId>) {
         self.0 = self.0.saturating_add(bytes);

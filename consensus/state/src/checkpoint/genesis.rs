@@ -1,7 +1,11 @@
-//! The first checkpoint of a group, identical on every voter of a new cluster.
+//! The first checkpoint of a raft group that begins empty. A raft group that takes over logs from another
+//! raft group gets its first checkpoint from [`crate::splits`] instead.
 //!
-//! It is at index 1, term 1, as if one entry had been applied. So every replica has a checkpoint
-//! that reaches at least to the entry before the first one in its raft log.
+//! The first voters must start from the same state before they can talk to each other. So each voter computes
+//! the same checkpoint by itself.
+//!
+//! This checkpoint is at index 1, term 1, as if one entry had been applied. So every replica has a checkpoint
+//! that reaches at least to the entry before the first entry in its raft log.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,15 +1,23 @@
-//! The producers, transactions, consumer groups and work queues in a checkpoint that an unsafe recovery writes.
+//! Repairs the producers, transactions, consumer groups and work queues in a checkpoint that an unsafe
+//! recovery writes.
 //!
-//! **Frames** name the producer of a transaction, but neither its id nor its coordinator. So nobody can decide a transaction
-//! that only they show. It gets a part whose coordinator is the meta group and whose timeout is 0, and the group's next
-//! leader aborts it. A transaction that the checkpoint knows keeps its part, and its coordinator decides. One in a mirrored log
-//! stays open, because the source decides.
+//! An *unsafe recovery* restarts raft groups from the files of one node, and gives up the raft entries that
+//! are lost. The logs may then have more frames (stored batches) than the last checkpoint knows, or fewer
+//! records than other raft groups have seen. The state must fit these logs again.
 //!
-//! **A coordinator** may have lost epochs that logs of other groups have seen. So each of its ids is fenced, and
-//! continues with a new producer id. Its open transactions can then only be aborted. Decisions stay.
+//! **Frames** name the producer of a transaction, but neither its transactional id nor its coordinator, the
+//! raft group that decides it. So nobody can decide a transaction that only frames show. Such a transaction
+//! is stored with a timeout of 0, and with raft group 0 as a placeholder for its coordinator. So the next
+//! leader of the raft group aborts it. A transaction that the checkpoint knows stays as it is, and its
+//! coordinator decides. In a log that is a copy of another cluster's log, a transaction stays open, because
+//! that cluster decides.
 //!
-//! **A consumer group** may have committed an offset beyond what is left of a log. New records get the lost offsets again, and the
-//! group would skip them. So it continues at the end of the log.
+//! **A coordinator** may have lost producer epochs that logs of other raft groups have seen. So each of its
+//! transactional ids is fenced, and continues with a new producer id. Its open transactions can then only be
+//! aborted. Decisions stay.
+//!
+//! **A consumer group** may have committed an offset beyond what is left of a log. New records get the lost
+//! offsets again, and the consumer group would skip them. So it continues at the end of the log.
 //!
 //! Not here: which records a recovery keeps (`tidelog_node::unsafe_recovery`).
 
@@ -26,8 +34,9 @@ use crate::mirrors::{Gaps, LogMode};
 use crate::transactions::Transaction;
 use crate::versions::{MIRRORS_VERSION, OWNERS_VERSION};
 
-/// Adds the transactions in the frames of each log, from its offset in `from` to its end in the checkpoint. Adds its gaps
-/// too. Offsets without frames count as one, because the archive may have a gap there.
+/// Adds the transactions in the frames of each log, from its offset in `from` to its end in the checkpoint.
+/// Also notes the gaps of each log: offsets without records. Offsets without frames count as a gap too,
+/// because the archive may have a gap there.
 ///
 /// # Errors
 /// A file cannot be read, or the state is not valid. The checkpoint is unchanged.
@@ -110,8 +119,8 @@ pub fn follow_producers<E: From<ApplyError> + From<LogError>>(
     Ok(())
 }
 
-/// Lets the transactional ids, consumer groups and work queues of the checkpoint continue after a loss. `ends` has the log ends of
-/// all recovered groups.
+/// Lets the transactional ids, consumer groups and work queues of the checkpoint continue after a loss.
+/// `ends` has the log ends of all recovered raft groups.
 ///
 /// # Errors
 /// [`ApplyError::BadState`]. The checkpoint is unchanged.
@@ -128,8 +137,8 @@ pub fn continue_after_loss(
     Ok(())
 }
 
-/// Whether an intact group needs [`continue_after_loss`] because of the loss of another one: it could commit a transaction whose
-/// parts are lost, or has an offset beyond the `ends`.
+/// Whether an intact raft group needs [`continue_after_loss`] because of the loss of another one: it could
+/// commit a transaction whose parts are lost, or has an offset beyond the `ends`.
 ///
 /// # Errors
 /// [`ApplyError::BadState`].

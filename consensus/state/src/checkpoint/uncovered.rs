@@ -1,7 +1,11 @@
-//! What the entries after a checkpoint have changed, for a tool that reads only checkpoints and segments.
+//! Finds what the raft entries after a checkpoint have changed.
 //!
-//! Nothing is applied. So an entry also counts if it is uncommitted, or if apply would refuse it. Only the entries for a log that
-//! a split has taken away do not count.
+//! The import, which copies the records of a stopped node into a cluster, reads only the checkpoints and
+//! segments of that node. It must know whether the raft log has further records, commits or positions of
+//! readers, which it would miss.
+//!
+//! Nothing is applied here. So an entry also counts if it is uncommitted, or if apply would refuse it. Only
+//! the entries for a log that has moved to another raft group (a *split*) do not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +23,7 @@ use crate::transactions::TransactionCommand;
 
 /// What only the raft log of a stopped node may have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Uncovered {
+pub struct UncoveredChanges {
     /// For each log, the last entry that appends records to it or commits them.
     pub last_frames: BTreeMap<LogId, EntryId>,
     /// For each mirrored log, the last offset of these entries. One of them has many frames.
@@ -30,8 +34,8 @@ pub struct Uncovered {
     pub unread: Option<String>,
 }
 
-/// The records of an open transaction in one group.
-struct Open {
+/// The records of an open transaction in one raft group.
+struct OpenPart {
     epoch: i16,
     number: u64,
     logs: BTreeSet<LogId>,
@@ -39,7 +43,7 @@ struct Open {
     is_ended: bool,
 }
 
-impl Uncovered {
+impl UncoveredChanges {
     /// Adds the `commands` of a data group, which follow a checkpoint with this `state`.
     ///
     /// # Errors
@@ -58,7 +62,7 @@ impl Uncovered {
             let number = part.transaction.number;
             open.insert(
                 *producer,
-                Open { epoch, number, logs: part.logs.keys().copied().collect(), is_ended: false },
+                OpenPart { epoch, number, logs: part.logs.keys().copied().collect(), is_ended: false },
             );
         }
 
@@ -104,14 +108,14 @@ const fn moves_readers(command: &Command) -> bool {
 
 /// Follows the `open` transactions. Returns the logs in which `command` commits one.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other commands neither begin nor end a transaction")]
-fn committed_logs(open: &mut BTreeMap<ProducerId, Open>, command: &Command) -> BTreeSet<LogId> {
+fn committed_logs(open: &mut BTreeMap<ProducerId, OpenPart>, command: &Command) -> BTreeSet<LogId> {
     match *command {
         Command::AppendInTransaction { log, ref permit, .. } => {
             let producer = permit.transaction.producer.id;
             let number = permit.transaction.number;
             if open.get(&producer).is_none_or(|known| known.number < number) {
                 let epoch = permit.transaction.producer.epoch;
-                open.insert(producer, Open { epoch, number, logs: BTreeSet::new(), is_ended: false });
+                open.insert(producer, OpenPart { epoch, number, logs: BTreeSet::new(), is_ended: false });
             }
             if let Some(known) = open.get_mut(&producer).filter(|known| known.number == number) {
                 known.logs.insert(log);
@@ -152,18 +156,18 @@ mod tests {
     use crate::groups::tests::commit;
     use crate::machine::tests::world::{DATA_GROUP, World, log};
     use crate::test_transactions::{TIME, append, finish, permit, run};
-    use crate::transactions::{EndRule, Joined};
+    use crate::transactions::{EndRule, TransactionScope};
 
     const fn at(index: u64) -> EntryId {
         EntryId { index: RaftIndex(index), term: Term(1) }
     }
 
     /// The `commands` have the indexes from 100 on. In the checkpoint, transaction 10 of producer 7 has log 1.
-    fn uncovered(commands: Vec<Command>) -> Uncovered {
+    fn uncovered(commands: Vec<Command>) -> UncoveredChanges {
         let mut world = World::with_logs(2);
         world.apply(append(log(1), &permit(7, 10), 0));
         let job = world.machines.checkpoint_job(DATA_GROUP, EntryId::default()).unwrap();
-        let mut found = Uncovered::default();
+        let mut found = UncoveredChanges::default();
         found.add(Some(&job.checkpoint().state), (100..).map(at).zip(commands)).unwrap();
         found
     }
@@ -177,7 +181,7 @@ mod tests {
         let time = TIME;
         let end =
             TransactionCommand::End { id: id.clone(), producer, end: Committed, rule, spare: None, time };
-        let join = TransactionCommand::Join { id, producer, joined: Joined::default(), time };
+        let join = TransactionCommand::Join { id, producer, joined: TransactionScope::default(), time };
         let [end, join] = [end, join].map(Command::Transactions);
         let finish = |number, end| finish(&permit(7, number), end);
 
@@ -189,7 +193,8 @@ mod tests {
             (vec![join.clone(), end.clone(), end.clone(), join, end], vec![(1, 102)]),
         ] {
             let expected = expected.into_iter().map(|(generation, index)| (log(generation), at(index)));
-            let expected = Uncovered { last_frames: expected.collect(), ..Uncovered::default() };
+            let expected =
+                UncoveredChanges { last_frames: expected.collect(), ..UncoveredChanges::default() };
             assert_eq!(uncovered(commands.clone()), expected, "{commands:?}");
         }
     }

@@ -1,6 +1,9 @@
-//! The directories in which the cluster has archived.
+//! The directories that the cluster has used as its archive, the store for copies of segments and
+//! checkpoints.
 //!
-//! They are in the catalogue, so that a node with a new data directory can tell an empty mount point from a new archive.
+//! A missing mount looks like an empty directory, and a node must not begin a new archive there. A node with
+//! a new data directory cannot remember the old archive. So the catalogue (the cluster's metadata) lists
+//! these directories. If the list is full, it begins anew, and each node reports its directory again.
 
 use super::nodes::NODES_MAX;
 use crate::command::items;

@@ -1,16 +1,23 @@
-//! The balance of the cluster: what operators have set, and what the planner has decided.
+//! The balancing of replicas and leaders over the nodes: what operators have set, and what the planner has
+//! decided.
 //!
-//! The planner decides from loads that only the leader of the meta group knows. The catalogue stores the decisions, so the next
-//! leader continues them. A move is refused unless its group is settled, so a late or repeated one changes nothing.
+//! The *planner* chooses leaders and moves replicas. It runs on the leader of the meta group (the raft group
+//! of the catalogue), and only that node knows the loads from which it decides. After a failover, the next
+//! leader must continue the moves that have begun. So the catalogue (the cluster's metadata) stores the
+//! decisions.
 //!
-//! Not here: the planner (`tidelog_node::placement`), and the number of replicas of a channel (`crate::channels`).
+//! A move is refused unless its raft group has exactly its intended members. So a late or repeated move
+//! changes nothing.
+//!
+//! Not here: the planner (`tidelog_node::placement`), and the number of replicas of a channel
+//! (`crate::channels`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::{Generation, GroupId, NodeId, ReplicaId};
 use tidelog_wire::{encode_enum, encode_struct};
 
-use super::{GROUPS_MAX, GroupPlacement, NODES_MAX, NodeState, Want};
+use super::{GROUPS_MAX, GroupPlacement, NODES_MAX, NodeState, WantedRole};
 use crate::channels::ALL_CHANNELS_MAX;
 use crate::command::items;
 use crate::machine::catalogue::Catalogue;
@@ -126,7 +133,7 @@ impl Catalogue {
     /// Whether `group` has voters, and operators keep leaders off all their nodes.
     pub(crate) fn has_only_drained_voters(&self, group: GroupId) -> bool {
         self.group(group).is_some_and(|placement| {
-            let mut voters = placement.wanted().filter(|(_, one)| one.want == Want::Voter);
+            let mut voters = placement.wanted().filter(|(_, one)| one.want == WantedRole::Voter);
             placement.voters() > 0
                 && voters.all(|(_, one)| self.balance().without_leaders.contains(&one.node))
         })
@@ -173,8 +180,13 @@ impl Catalogue {
             return Err(Refusal::StalePlan { group });
         }
 
-        let placed = self.place_replica(group, to, Want::Voter)?;
+        let placed = self.place_replica(group, to, WantedRole::Voter)?;
         self.balance.moving.insert(group, replica);
+        debug_assert_eq!(
+            self.moving_replica(group),
+            Some(replica),
+            "a move adds one voter before the old voter leaves"
+        );
         Ok(placed)
     }
 }

@@ -22,7 +22,7 @@ pub enum Replication {
 encode_enum! {
     /// The intended kind of a replica.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    pub enum Want {
+    pub enum WantedRole {
         /// Has a vote.
         1 = Voter,
         /// Receives the log and has no vote.

@@ -1,11 +1,14 @@
-//! Events: what happened in the cluster, and who caused it. The catalogue stores them.
+//! Events: what happened in the cluster, and who caused it.
+//!
+//! Operators need this history on any node, also after restarts and failovers. So the catalogue (the
+//! cluster's metadata) stores it.
 //!
 //! | file | content |
 //! |---|---|
-//! | `command` | the notes of nodes, and the cause of a change |
-//! | `notes`, `audit` | a note becomes an event; so does a change with a cause |
+//! | `command` | *notes*, in which nodes report what they have seen; who asked for a change |
+//! | `notes`, `audit` | makes an event from a note; makes an event from a change that somebody asked for |
 //! | `list` | the list of events |
-//! | `losses`, `drills` | lost records until an operator acknowledges them; failed restore drills |
+//! | `losses`, `drills` | lost records until an operator acknowledges them; failed tests of restoring from the archive |
 
 mod audit;
 mod command;

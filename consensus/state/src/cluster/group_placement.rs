@@ -1,15 +1,15 @@
-//! What the catalogue knows of one group: its intended replicas, and its members according to the
-//! leader's last report.
+//! What the catalogue (the cluster's metadata) knows of one raft group: its intended replicas, and the
+//! members that its leader has reported last.
 //!
-//! The catalogue has the intent; the group's own raft log has the actual members. A replica that is
-//! to leave stays in the catalogue until a report shows that it is no longer a member. So no node
-//! stops a replica whose vote the group still needs.
+//! The catalogue has the intended members, and the raft log of the group has the actual members. They differ
+//! while the members change, and no node may stop a replica whose vote the raft group still needs. So a
+//! replica that is to leave stays in the catalogue, until a report shows that it is no longer a member.
 
 use std::collections::BTreeMap;
 
 use tidelog_wire::ids::{Incarnation, NodeId, RaftIndex, ReplicaId};
 
-use super::command::{Replication, Want};
+use super::command::{Replication, WantedRole};
 
 /// Incarnation of a genesis replica whose node has not registered yet.
 pub const UNBOUND: Incarnation = Incarnation(0);
@@ -45,7 +45,7 @@ pub struct Replica {
     /// The incarnation of the node's data directory, or [`UNBOUND`], or [`LOST_STATE`].
     pub incarnation: Incarnation,
     /// Its intended kind.
-    pub want: Want,
+    pub want: WantedRole,
 }
 
 /// The members of a group, as its leader had applied them.
@@ -74,7 +74,7 @@ impl GroupPlacement {
     pub fn wanted(&self) -> impl Iterator<Item = (ReplicaId, &Replica)> {
         self.replicas
             .iter()
-            .filter(|(_, replica)| replica.want != Want::Gone)
+            .filter(|(_, replica)| replica.want != WantedRole::Gone)
             .map(|(id, replica)| (*id, replica))
     }
 
@@ -117,25 +117,26 @@ impl GroupPlacement {
     /// The intended number of voters.
     #[must_use]
     pub fn voters(&self) -> usize {
-        self.wanted().filter(|(_, replica)| replica.want == Want::Voter).count()
+        self.wanted().filter(|(_, replica)| replica.want == WantedRole::Voter).count()
     }
 
     /// Whether the replica is an intended voter.
     #[must_use]
     pub fn is_voter(&self, replica: ReplicaId) -> bool {
-        self.replicas.get(&replica).is_some_and(|replica| replica.want == Want::Voter)
+        self.replicas.get(&replica).is_some_and(|replica| replica.want == WantedRole::Voter)
     }
 
     /// Whether the actual members are the intended ones.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let Some(reported) = &self.reported else { return false };
-        let of_kind =
-            |kind: Want| self.replicas.iter().filter(move |(_, one)| one.want == kind).map(|(id, _)| id);
+        let of_kind = |kind: WantedRole| {
+            self.replicas.iter().filter(move |(_, one)| one.want == kind).map(|(id, _)| id)
+        };
         reported.outgoing.is_empty()
-            && of_kind(Want::Voter).eq(&reported.voters)
-            && of_kind(Want::Learner).eq(&reported.learners)
-            && of_kind(Want::Gone).next().is_none()
+            && of_kind(WantedRole::Voter).eq(&reported.voters)
+            && of_kind(WantedRole::Learner).eq(&reported.learners)
+            && of_kind(WantedRole::Gone).next().is_none()
     }
 
     /// Whether the replica is the only intended voter.

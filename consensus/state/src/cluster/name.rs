@@ -1,6 +1,7 @@
 //! The name of the cluster.
 //!
-//! Nodes propose the name in their configuration only as the first one. So a restart never undoes an operator's change.
+//! Both the configuration of a node and an operator's command can name the cluster, and a restart must not
+//! undo the operator's change. So the name from a configuration counts only while the cluster has no name.
 
 use tidelog_wire::cluster_name::ClusterName;
 

@@ -1,12 +1,12 @@
-//! The state of a node in the cluster.
+//! The state of a node in the cluster, which says whether the node may get replicas.
 //!
-//! A node that joins may get replicas once it is a member of the meta group, because from then on
-//! it has the catalogue. If a member rejoins with an empty data directory, its state does not
-//! change: the size of the cluster is the same, and the lost replicas are replaced at once.
+//! A node needs the catalogue (the cluster's metadata) to run replicas. So a joining node gets replicas only
+//! once it is a member of the meta group (the raft group of the catalogue). If a member rejoins with an empty
+//! data directory, its state does not change: the size of the cluster is the same, and the lost replicas are
+//! replaced at once.
 //!
-//! A draining node gets no new replicas, and its replicas move to other nodes. An empty node may be
-//! removed from the cluster. The catalogue keeps a tombstone for it, so its data directory can
-//! never rejoin.
+//! A draining node gets no new replicas, and its replicas move to other nodes. An empty node may be removed
+//! from the cluster. The catalogue still lists a removed node, so its data directory can never rejoin.
 
 use std::fmt;
 

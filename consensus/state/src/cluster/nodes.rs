@@ -1,9 +1,14 @@
 //! Nodes: their identity, and how they join and leave.
 //!
-//! **An incarnation is one data directory.** A node runs only replicas that belong to its current
-//! directory. If it comes with another directory, the persisted state of its replicas is lost. So
-//! the catalogue gives up these replicas and creates new ones on the node. The old incarnation can
-//! never rejoin.
+//! A node that comes back with a new disk has forgotten its votes and entries. If it took part under its old
+//! replica ids, raft could lose committed entries.
+//!
+//! So each data directory has a random id, its *incarnation*, and a node runs only replicas that belong to
+//! its current directory. If the node comes with another directory, the catalogue (the cluster's metadata)
+//! gives up the old replicas, and creates new replicas on the node. The old incarnation can never rejoin.
+//!
+//! There are two exceptions. A node that is being drained gets no new replicas. And a raft group whose data
+//! was only in the old directory is marked as lost, because a new replica would have nothing to copy from.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +16,7 @@ use tidelog_engine::seeded;
 use tidelog_messages::access::UserKeys;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
-use super::command::{NodeRecord, Want};
+use super::command::{NodeRecord, WantedRole};
 use super::group_placement::{Replica, UNBOUND};
 use super::node_state::{Node, NodeEvent, NodeState};
 use super::zones::check_zone;
@@ -191,6 +196,17 @@ impl Catalogue {
         self.bind_origin(incarnation);
         self.nodes.insert(node, Node { state, incarnation, record: Some(record) });
         self.replace_replicas(node, incarnation, state)?;
+        debug_assert!(
+            self.replicas_of(node)
+                .all(|(_, _, replica)| replica.want == WantedRole::Gone || replica.incarnation == incarnation),
+            "a node keeps only replicas of its current data directory"
+        );
+        debug_assert!(
+            self.data_groups().filter_map(|group| self.group(group)).all(|placement| {
+                placement.replicas.is_empty() || placement.replicas.values().any(|one| one.node != node)
+            }),
+            "a new replica of a data group has another node to copy from"
+        );
         Ok(Outcome::NodeRegistered)
     }
 
@@ -203,7 +219,7 @@ impl Catalogue {
         incarnation: Incarnation,
         state: NodeState,
     ) -> Result<(), Refusal> {
-        let mut wanted: Vec<(GroupId, Want)> = Vec::new();
+        let mut wanted: Vec<(GroupId, WantedRole)> = Vec::new();
         let without_data: BTreeSet<GroupId> =
             self.data_groups().filter(|group| self.is_without_data(*group)).collect();
         for (group, placement) in &mut self.groups {
@@ -216,12 +232,12 @@ impl Catalogue {
                 continue;
             }
 
-            let mut want = (*group == GroupId::META).then_some(Want::Learner);
+            let mut want = (*group == GroupId::META).then_some(WantedRole::Learner);
             for replica in placement.replicas.values_mut().filter(|replica| replica.node == node) {
-                if replica.want != Want::Gone {
+                if replica.want != WantedRole::Gone {
                     want = Some(replica.want);
                 }
-                replica.want = Want::Gone;
+                replica.want = WantedRole::Gone;
             }
             wanted.extend(want.map(|want| (*group, want)));
         }

@@ -1,10 +1,14 @@
-//! Groups: their intended replicas, and the members that their leaders report.
+//! Creates raft groups, changes their intended replicas, and records the members that their leaders report.
+//!
+//! A command may be late, and the cluster may have changed since it was planned. So apply checks each command
+//! against the current catalogue (the cluster's metadata). For example, it refuses to retire the last voter
+//! of a raft group, and ignores a report that is older than the known report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, RaftIndex, ReplicaId};
 
-use super::command::{MEMBERS_MAX, Replication, Want};
+use super::command::{MEMBERS_MAX, Replication, WantedRole};
 use super::group_placement::{GroupPlacement, LOST_STATE, Replica, ReportedMembers};
 use super::node_state::{Node, NodeEvent, NodeState};
 use crate::command::{MetaCommand, items};
@@ -54,7 +58,7 @@ impl Catalogue {
         self.pending_reports.contains_key(group)
     }
 
-    /// The groups that have logs, ascending.
+    /// All raft groups but the meta group, ascending.
     pub fn data_groups(&self) -> impl Iterator<Item = GroupId> {
         self.groups.keys().copied().filter(|group| *group != GroupId::META)
     }
@@ -127,7 +131,11 @@ impl Catalogue {
         let placement = self.groups.get(&group)?;
         let voters: BTreeSet<ReplicaId> = match &placement.reported {
             Some(reported) => reported.voters.iter().chain(&reported.outgoing).copied().collect(),
-            None => placement.wanted().filter(|(_, one)| one.want == Want::Voter).map(|(id, _)| id).collect(),
+            None => placement
+                .wanted()
+                .filter(|(_, one)| one.want == WantedRole::Voter)
+                .map(|(id, _)| id)
+                .collect(),
         };
         let mut left = voters.into_iter().filter(|voter| !self.is_lost(group, *voter));
         left.next().filter(|_| left.next().is_none())
@@ -203,13 +211,17 @@ impl Catalogue {
 
         for (turn, (node, incarnation)) in on.into_iter().enumerate() {
             let id = self.mint_replica()?;
-            let want = if turn < voters { Want::Voter } else { Want::Learner };
-            if want == Want::Voter {
+            let want = if turn < voters { WantedRole::Voter } else { WantedRole::Learner };
+            if want == WantedRole::Voter {
                 placement.genesis.push((id, node));
             }
             placement.replicas.insert(id, Replica { node, incarnation, want });
         }
 
+        debug_assert!(
+            !placement.genesis.len().is_multiple_of(2),
+            "a raft group begins with an odd number of voters"
+        );
         self.next_group = GroupId(next);
         self.groups.insert(group, placement);
         self.load.insert(group, 0);
@@ -280,18 +292,19 @@ impl Catalogue {
         &mut self,
         group: GroupId,
         node: NodeId,
-        want: Want,
+        want: WantedRole,
     ) -> Result<Outcome, Refusal> {
         let incarnation = self.active(node)?;
         let placement = self.groups.get(&group).ok_or(Refusal::UnknownGroup { group })?;
         let present = placement.on(node).map(|(id, _)| id);
-        if let Some(replica) = present.filter(|id| want != Want::Voter && placement.is_last_voter(*id)) {
+        if let Some(replica) = present.filter(|id| want != WantedRole::Voter && placement.is_last_voter(*id))
+        {
             return Err(Refusal::LastVoter { group, replica });
         }
 
         let id = match present {
             Some(id) => id,
-            None if want == Want::Gone => return Ok(Outcome::Noted),
+            None if want == WantedRole::Gone => return Ok(Outcome::Noted),
             None => self.mint_replica()?,
         };
         if let Some(placement) = self.groups.get_mut(&group) {
@@ -315,7 +328,7 @@ impl Catalogue {
 
         // A missing replica has left already.
         if let Some(known) = placement.replicas.get_mut(&replica) {
-            known.want = Want::Gone;
+            known.want = WantedRole::Gone;
             self.balance.moving.remove(&group);
         }
         Ok(Outcome::Noted)
@@ -327,7 +340,7 @@ impl Catalogue {
         let placement = self.groups.get(&group).ok_or(Refusal::UnknownGroup { group })?;
         let unknown = Refusal::UnknownReplica { group, replica: lost };
         let replica = *placement.replicas.get(&lost).ok_or(unknown)?;
-        if replica.want == Want::Gone {
+        if replica.want == WantedRole::Gone {
             return Ok(Outcome::Noted);
         }
 
@@ -338,9 +351,11 @@ impl Catalogue {
 
         let id = self.mint_replica()?;
         if let Some(placement) = self.groups.get_mut(&group) {
-            let forgotten = Replica { want: Want::Gone, incarnation: LOST_STATE, ..replica };
+            let forgotten = Replica { want: WantedRole::Gone, incarnation: LOST_STATE, ..replica };
+            let voters = placement.voters();
             placement.replicas.insert(lost, forgotten);
             placement.replicas.insert(id, replica);
+            debug_assert_eq!(placement.voters(), voters, "a replacement keeps the number of voters");
         }
         Ok(Outcome::ReplicaPlaced { replica: id })
     }
@@ -367,9 +382,9 @@ impl Catalogue {
         });
         let reported = ReportedMembers { index, voters, outgoing, learners };
         placement.cancel_replacement(&reported);
-        placement
-            .replicas
-            .retain(|id, replica| replica.want != Want::Gone || reported.names(*id) || may_vote_in_child);
+        placement.replicas.retain(|id, replica| {
+            replica.want != WantedRole::Gone || reported.names(*id) || may_vote_in_child
+        });
 
         if group == GroupId::META {
             let admitted: Vec<NodeId> = placement

@@ -1,14 +1,21 @@
-//! Recovery of a cluster from the checkpoints of one node, after later entries were lost. Every id
-//! counter is raised above all values that can have been used.
+//! Changes the catalogue (the cluster's metadata) for an unsafe recovery.
 //!
-//! Only groups without other surviving voters change. Groups on other nodes stay as they are, even
-//! if the recovered catalogue does not know them ([`Catalogue::has_left`]).
+//! An *unsafe recovery* restarts raft groups that have lost their majority or their raft log, from the
+//! checkpoints of one node.
+//!
+//! The entries after these checkpoints are lost, and they may have assigned ids that clients and other nodes
+//! still use. So the recovery raises the counters of channels, producers, raft groups, replicas and audit
+//! records by 2^30, far above the values that can have been used.
+//!
+//! Only raft groups without other surviving voters get this node as their only voter. Raft groups on other
+//! nodes continue, and report their members again. The recovered catalogue may not know all their replicas,
+//! so no node deletes such a replica before that report ([`Catalogue::has_left`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::{Generation, GroupId, Incarnation, LogId, NodeId, ProducerId, ReplicaId};
 
-use super::command::Want;
+use super::command::WantedRole;
 use super::group_placement::{LOST_STATE, Replica, UNBOUND};
 use super::node_state::NodeState;
 use super::nodes::INCARNATIONS_RETIRED_MAX;
@@ -37,7 +44,7 @@ impl Catalogue {
 
         for replica in self.groups.values_mut().flat_map(|placement| placement.replicas.values_mut()) {
             if lost.contains(&replica.node) {
-                replica.want = Want::Gone;
+                replica.want = WantedRole::Gone;
                 replica.incarnation = LOST_STATE;
             }
         }
@@ -84,7 +91,8 @@ impl Catalogue {
             if alone.contains_key(group) {
                 let id = ReplicaId(next);
                 next = next.saturating_add(1);
-                placement.replicas = BTreeMap::from([(id, Replica { node, incarnation, want: Want::Voter })]);
+                placement.replicas =
+                    BTreeMap::from([(id, Replica { node, incarnation, want: WantedRole::Voter })]);
                 if placement.genesis.is_empty() && children.contains(group) {
                     // It counted as lost, because this node had its logs only as a member of its parent.
                     placement.genesis.push((id, node));
@@ -104,7 +112,7 @@ impl Catalogue {
         let next = self.next_replica;
         let Some(placement) = self.groups.get_mut(&group) else { return };
         let Some((lost, replica)) = placement.on(node).map(|(id, replica)| (id, *replica)) else { return };
-        let forgotten = Replica { want: Want::Gone, incarnation: LOST_STATE, ..replica };
+        let forgotten = Replica { want: WantedRole::Gone, incarnation: LOST_STATE, ..replica };
         placement.replicas.insert(lost, forgotten);
         placement.replicas.insert(next, replica);
         self.next_replica = ReplicaId(next.get().saturating_add(1));

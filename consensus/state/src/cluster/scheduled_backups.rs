@@ -1,6 +1,7 @@
-//! What the leader of the meta group knows about the backups of the schedule.
+//! The state of the scheduled backups: the newest complete backup, and the backup that is still due.
 //!
-//! It is in the catalogue, so that a missed backup stays known after a failover or a restart, also while the store is down.
+//! A missed backup must stay known after a failover or a restart, also while the object store is down. So the
+//! catalogue (the cluster's metadata) stores this state, and the leader of its raft group updates it.
 //!
 //! Not here: the schedule, and when a backup counts as missed (`tidelog_operations::backup::schedule`).
 

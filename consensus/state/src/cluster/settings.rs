@@ -1,17 +1,22 @@
 //! Cluster settings: keys of the configuration that must be equal on all nodes.
 //!
-//! If each node has only its own file, an added node silently lacks the archive. So the catalogue stores such keys. It
-//! knows no key, only that the text before the first dot names a section. A node takes the first value of these:
+//! If each node has only its own configuration file, an added node may silently lack a key, such as the URL
+//! of the archive. So the catalogue (the cluster's metadata) stores such keys. It does not know what a key
+//! means, only that the text before the first dot names a *section*. Each node *shares* the sections of its
+//! file by sending them to the catalogue. For each key, a node takes the first of these values that exists:
 //!
 //! 1. The value that an administrator has set.
-//! 2. Its own file, if that has the section.
+//! 2. The value in its own file, if that file has the section.
 //! 3. The section that other nodes have shared from their files.
 //!
-//! A shared section changes or ends when the last member that gave it has changed its file. It outlasts the removal of all
-//! these members for as long as any member has no such section of its own. So neither a removal nor the file of a new node
-//! redirects the others, and a section that nobody uses cannot come back.
+//! A shared section changes or ends when the last member that shared it has changed its file. If all these
+//! members are removed, the section stays as long as any member has no such section of its own. So neither a
+//! removal nor the file of a new node changes the values that the other nodes use. Once every member has
+//! other values in its own file, the shared section ends, so that no later node inherits outdated values.
 //!
-//! An administrator's values take effect only at the end of their trial. Any other change ends that trial.
+//! An administrator's values take effect only at the end of their *trial*, in which the running nodes check
+//! them. If another trial begins or a shared value changes meanwhile, the trial ends, and its values are
+//! refused.
 //!
 //! Not here: the trial itself, and the meaning of keys (`tidelog-broker`, `tidelog-server`).
 
@@ -75,7 +80,7 @@ struct SharedSection {
 }
 
 impl SharedSection {
-    /// Notes the section in the file of a member. Returns whether this one stays.
+    /// Notes the section in the file of a member. Returns whether this shared section stays.
     fn note_file(&mut self, member: Incarnation, values: &Values, members: &BTreeSet<Incarnation>) -> bool {
         let was_used = !members.is_subset(&self.others);
         let was_giver = self.givers.contains(&member);
@@ -296,6 +301,11 @@ impl Catalogue {
             }
         }
 
+        debug_assert!(
+            settings.set == self.cluster_settings.set
+                || settings.revision > self.cluster_settings.revision && settings.trial.is_none(),
+            "new values raise the revision, and end the trial"
+        );
         self.cluster_settings = settings.into();
         Ok(Outcome::Noted)
     }

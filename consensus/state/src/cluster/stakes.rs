@@ -1,6 +1,11 @@
-//! What the cluster gives up with the data directory of a node. Apply does not use this.
+//! What the cluster would lose with the data directory of a node.
 //!
-//! Not here: whether a group can do without a replica. Only its leader knows that (`tidelog_node::runtime`).
+//! Before the cluster gives up a directory, somebody must know which raft groups may need its replicas, and
+//! what these raft groups store. This file answers both questions from the catalogue (the cluster's
+//! metadata). It only reads, and changes no replicated state.
+//!
+//! Not here: whether a raft group can do without a replica. Only its leader knows that
+//! (`tidelog_node::runtime`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +17,11 @@ use crate::channels::Channel;
 use crate::machine::catalogue::Catalogue;
 
 impl Catalogue {
-    /// The replicas in the listed directory of `node` that their groups may need; the oldest one of each group.
+    /// The replicas in the listed directory of `node` that their raft groups may need; the oldest one of each
+    /// group.
     ///
-    /// Two kinds of groups need none: one that is not in use and has no member elsewhere, and a lost one that never
-    /// had this replica as a member.
+    /// Two kinds of raft groups need no replica: an unused raft group without a member on another node, and a
+    /// lost raft group that never had this replica as a member.
     #[must_use]
     pub fn replicas_at_stake(&self, node: NodeId) -> BTreeMap<GroupId, ReplicaId> {
         let mut found = BTreeMap::new();
@@ -41,7 +47,7 @@ impl Catalogue {
         found
     }
 
-    /// Names what these groups store, such as `records of orders (0, 2)`. The text is short, also for
+    /// Names what these raft groups store, such as `records of orders (0, 2)`. The text is short, also for
     /// thousands of partitions.
     #[must_use]
     pub fn content_of(&self, groups: &BTreeSet<GroupId>) -> String {

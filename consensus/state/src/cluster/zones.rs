@@ -1,11 +1,17 @@
-//! Zones: which ones are declared, and how the nodes are spread over them.
+//! Zones: which zones are declared, and how the nodes are spread over them.
 //!
-//! 1. The first founder that registers with a list of zones declares them. Later ones need a command.
-//! 2. A node names its zone in each registration. The catalogue refuses a zone that is not declared. So a
-//!    misspelled name never becomes a zone of its own, in which a second voter would look safe.
-//! 3. [`ZoneLayout`] says how many voters of a group one zone may have.
+//! The machines of a zone can fail together, so one zone should not have a majority of a raft group's voters.
+//! A misspelled name would look like a zone of its own, in which a second voter seems safe. So zones must be
+//! declared:
 //!
-//! The first checkpoint has no zones, because each founder writes it alone, and their configurations may differ.
+//! 1. The first *founder* (one of the nodes with which the cluster began) that registers with a list of zones
+//!    declares them. Later zones need a command.
+//! 2. A node names its zone in each registration. The catalogue (the cluster's metadata) refuses a zone that
+//!    is not declared.
+//! 3. [`ZoneLayout`] says how many voters of a raft group one zone may have.
+//!
+//! The first checkpoint has no zones, because each founder writes it alone, and their configurations may
+//! differ.
 //!
 //! Not here: the moves that follow from a layout (`tidelog_node::placement`).
 

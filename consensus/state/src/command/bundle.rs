@@ -1,11 +1,13 @@
 //! Bundles: one raft entry for the small batches of many logs.
 //!
-//! Raft numbers, encodes, sends, indexes and decodes each entry. For a batch of 1 KiB, that costs more than its append.
+//! Raft numbers, encodes, sends, indexes and decodes each entry. For a batch of 1 KiB, that costs more than
+//! its append. So small batches share an entry.
 //!
-//! A bundle means exactly what its appends would mean as consecutive entries. It has at most one batch for each log. So a log
-//! that has a frame of a bundle has all of its part, which recovery and import rely on.
+//! A bundle means exactly what its appends would mean as consecutive entries. It has at most one batch for
+//! each log. So a log has either all or none of its records from a bundle. Recovery and import rely on that.
 //!
-//! Not here: which proposals share an entry (`tidelog-node`), and a disk that fills up within one (`crate::logs`).
+//! Not here: which proposals share an entry (`tidelog-node`), and a disk that fills up in the middle of a
+//! bundle (`crate::logs`).
 
 use bytes::Bytes;
 use tidelog_consensus::core::Proposal;

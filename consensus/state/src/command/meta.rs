@@ -1,8 +1,13 @@
-//! Changes of the catalogue: the commands in entries of the meta group.
+//! Changes of the catalogue (the cluster's metadata): the commands in the entries of its raft group, the
+//! *meta group*.
 //!
-//! Every command can be repeated, because a new leader cannot know whether its predecessor's
-//! proposal was committed. A command that allocates an id names what it expects, so a repeat
-//! allocates nothing: a new group names its id, a new replica names its node.
+//! A new leader cannot know whether the proposal of its predecessor was committed, and proposes the command
+//! again. So a repetition must do no harm. For example, the command for a new raft group names its id, and
+//! the command for a new replica names its node. A repetition then creates nothing.
+//!
+//! There are two exceptions. Each `MintProducer` assigns another id, and the unused ids do no harm.
+//! `CreateChannels` must not be repeated blindly, because somebody may have deleted the channel in between
+//! ([`MetaCommand::is_repeatable`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +24,7 @@ use crate::channels::{ChannelChange, ChannelStart, ClosedLogs, NewChannel};
 use crate::cluster::events::{Cause, NOTES_PER_ENTRY_MAX, Note, Sender};
 use crate::cluster::scheduled_backups::ScheduledBackups;
 use crate::cluster::settings::SettingsChange;
-use crate::cluster::{BalanceChange, MEMBERS_MAX, NodeRecord, Replication, Want};
+use crate::cluster::{BalanceChange, MEMBERS_MAX, NodeRecord, Replication, WantedRole};
 use crate::keys::KeyChange;
 use crate::mirrors::{MirrorChange, ModeReport};
 use crate::queues::ShareChange;
@@ -57,20 +62,20 @@ encode_enum! {
         4 = KeepNode { node: NodeId } since 1 => Leader,
         /// Removes an empty node from the cluster.
         5 = ForgetNode { node: NodeId } since 1 => Leader,
-        /// Creates a group with the next id that the catalogue will assign, and its first members on
+        /// Creates a raft group with the next id that the catalogue will assign, and its first members on
         /// different nodes. A repeated or late command changes nothing.
         6 = CreateGroup {
             group: GroupId,
             replication: Replication,
             nodes: Vec<NodeId> as list MEMBERS_MAX,
         } since 1 => Leader,
-        /// Places a replica of a group on a node. If the node has one already, this changes its kind.
-        7 = PlaceReplica { group: GroupId, node: NodeId, want: Want } since 1 => Leader,
-        /// Removes a replica from its group.
+        /// Places a replica of a raft group on a node. If the node has one already, this changes its kind.
+        7 = PlaceReplica { group: GroupId, node: NodeId, want: WantedRole } since 1 => Leader,
+        /// Removes a replica from its raft group.
         8 = RetireReplica { group: GroupId, replica: ReplicaId } since 1 => Leader,
         /// Replaces a replica whose log is no longer reliable. The new replica is on the same node.
         9 = ReplaceReplica { group: GroupId, lost: ReplicaId } since 1 => Subject,
-        /// The actual members of a group, as its leader has applied them up to entry `index`. A report
+        /// The actual members of a raft group, as its leader has applied them up to entry `index`. A report
         /// older than the known one changes nothing. `outgoing` are the voters of the old configuration
         /// during a joint one.
         10 = ReportMembers {
@@ -89,8 +94,8 @@ encode_enum! {
             opened: Vec<(Generation, u32)>,
             closed: Vec<ClosedLogs>,
         } since 1 => Member,
-        /// Creates channels, with one outcome for each. A channel takes records once all its groups
-        /// have reported its logs as open. `settings` are those that differ from the defaults. At most
+        /// Creates channels, with one outcome for each. A channel takes records once all its raft groups have
+        /// reported its logs as open. `settings` are those that differ from the defaults. At most
         /// [`LOGS_PER_ENTRY_MAX`].
         12 = CreateChannels {
             channels: Vec<NewChannel>,
@@ -99,7 +104,7 @@ encode_enum! {
         } since settings.since(&[]) => Member,
         /// Changes a channel, which continues to take records.
         13 = ChangeChannel { generation: Generation, change: ChannelChange } since change.since() => Member,
-        /// Deletes channels, with one outcome for each. A name is free again once all groups of the
+        /// Deletes channels, with one outcome for each. A name is free again once all raft groups of the
         /// channel have reported its logs as closed. At most [`LOGS_PER_ENTRY_MAX`].
         14 = DeleteChannels(generations: Vec<Generation> as list LOGS_PER_ENTRY_MAX) since 1 => Member,
         /// Assigns a producer id.
@@ -129,7 +134,7 @@ encode_enum! {
         21 = AcknowledgeLoss { number: u64 } since 1 => Member,
         /// Applies another command. If that changes something, an event says what, and who asked for it. The
         /// sender must be allowed to propose the other command.
-        22 = Audited(audited: Audited) since audited.since() => Member,
+        22 = Audited(audited: AuditedCommand) since audited.since() => Member,
         /// Declares a zone, so that nodes may register with it. A declared one is not an error.
         23 = AddZone { zone: String } since 1 => Leader,
         /// Removes a zone that no node is in. A missing one is not an error.
@@ -144,13 +149,15 @@ encode_enum! {
         28 = ReportSplit { group: GroupId, split: Split } since 2 => Member,
         /// Changes what operators have set for the balance.
         29 = ChangeBalance(change: BalanceChange) since 2 => Member,
-        /// Chooses the leaders of these groups. Skips a node without a replica. From the first such command on, new
-        /// partitions are spread for each channel.
+        /// Chooses the leaders of these raft groups. Skips a node without a replica. From the first such
+        /// command on, new partitions are spread for each channel.
         30 = PreferLeaders(leaders: BTreeMap<GroupId, NodeId>) since 2 => Leader,
-        /// Places a voter on the node `to`, as the successor of `replica`. Refused while the group changes.
+        /// Places a voter on the node `to`, as the successor of `replica`. Refused while the raft group
+        /// changes.
         31 = MoveReplica { group: GroupId, replica: ReplicaId, to: NodeId } since 2 => Leader,
-        /// Gives a group the number of replicas that all its channels ask for. Its voters leave, except those that are
-        /// `staying`. Supersedes an unfinished change to another number. Refused during a split.
+        /// Gives a raft group the number of replicas that all its channels ask for. Its voters leave, except
+        /// those that are `staying`. Supersedes an unfinished change to another number. Refused during a
+        /// split.
         32 = SetReplication {
             group: GroupId,
             copies: u32,
@@ -196,7 +203,11 @@ impl MetaCommand {
     /// This command with its cause, if its changes are events. Otherwise this command.
     #[must_use]
     pub fn caused_by(self, cause: Cause) -> Self {
-        if self.makes_events() { Self::Audited(Audited { cause, command: Box::new(self) }) } else { self }
+        if self.makes_events() {
+            Self::Audited(AuditedCommand { cause, command: Box::new(self) })
+        } else {
+            self
+        }
     }
 
     /// This command without its cause.
@@ -211,7 +222,7 @@ const AUDITED: [u8; 16] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24, 29, 33, 34, 
 
 /// A command with its cause. [`MetaCommand::caused_by`] makes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Audited {
+pub struct AuditedCommand {
     pub(crate) cause: Cause,
     /// Never one with a cause itself.
     pub(crate) command: Box<MetaCommand>,
@@ -220,13 +231,13 @@ pub struct Audited {
 /// In the place of the command's number, this byte says that the address of the client comes first.
 const ADDRESS_FOLLOWS: u8 = 0;
 
-impl Audited {
+impl AuditedCommand {
     fn since(&self) -> u16 {
         self.command.since().max(if self.cause.address.is_some() { AUDIT_VERSION } else { 1 })
     }
 }
 
-impl Field for Audited {
+impl Field for AuditedCommand {
     fn write(&self, out: &mut FieldWriter) {
         let Cause { node, time, actor, reason, address } = &self.cause;
         out.put(node).put(time).put(actor).put(reason);

@@ -6,9 +6,9 @@ use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LeaderEpoch, NodeId
 use super::*;
 use crate::access::AccessChange;
 use crate::channels::settings::Setting;
-use crate::channels::{Beginning, ChannelChange, ChannelStart, ClosedLogs, LogEnd, NewChannel};
-use crate::cluster::{NodeRecord, Replication, Want};
-use crate::groups::{ConsumerOffset, MembershipChange, Opaque};
+use crate::channels::{ChannelChange, ChannelStart, ClosedLogs, LogBeginning, LogEnd, NewChannel};
+use crate::cluster::{NodeRecord, Replication, WantedRole};
+use crate::groups::{ConsumerOffset, MembershipChange, OpaqueBytes};
 
 fn log() -> LogId {
     LogId { generation: Generation(0x0102_0304_0506_0708), partition: Partition(9) }
@@ -276,8 +276,9 @@ fn golden_of_consumers() -> Vec<Golden> {
 
     let age =
         ConsumerCommand::Age { hour: 5, hours_kept: 168, active: vec![name.clone()], claims_expired: 6 };
-    let members = vec![("a".to_owned(), Some(Opaque("member".into()))), ("b".to_owned(), None)];
-    let change = MembershipChange { epoch: 2, state: Opaque("state".into()), is_complete: false, members };
+    let members = vec![("a".to_owned(), Some(OpaqueBytes("member".into()))), ("b".to_owned(), None)];
+    let change =
+        MembershipChange { epoch: 2, state: OpaqueBytes("state".into()), is_complete: false, members };
     let members = ConsumerCommand::SetMembers { name: name.clone(), claim: 7, change };
     let claim = MetaCommand::ClaimConsumerGroups { group: GroupId(2), above: 6, names: vec![name.clone()] };
     let forget = MetaCommand::ForgetConsumerGroups { claims: vec![(name.clone(), 7)] };
@@ -327,7 +328,7 @@ fn golden_of_groups() -> Vec<Golden> {
             Command::Meta(MetaCommand::PlaceReplica {
                 group: GroupId(5),
                 node: NodeId(2),
-                want: Want::Learner
+                want: WantedRole::Learner
             })
         ),
         case!(
@@ -385,7 +386,7 @@ fn golden_of_channels() -> Vec<Golden> {
 }
 
 fn restoration() -> MetaCommand {
-    let begin = |(offset, chain)| Beginning { offset: Offset(offset), chain: Chain(chain) };
+    let begin = |(offset, chain)| LogBeginning { offset: Offset(offset), chain: Chain(chain) };
     MetaCommand::CreateChannels {
         channels: vec![new_channel()],
         settings: [(Setting::DeleteUnusedMs, 2_592_000_000)].into(),

@@ -1,8 +1,11 @@
-//! Which raft group stores a consumer group: its *coordinator group*.
+//! Chooses the raft group that stores a consumer group: its *coordinator group*.
 //!
-//! A hash spreads new names over all raft groups of that moment. The catalogue then keeps the choice, so raft groups
-//! that are added later get new consumer groups, and take none away. If all replicas of a raft group are lost, only its
-//! own consumer groups get another one.
+//! A hash of the name alone would select another raft group as soon as the cluster grows, and the consumer
+//! group would lose its offsets. So the hash only spreads new names over the raft groups of that moment. The
+//! catalogue (the cluster's metadata) then stores the choice as a *claim*.
+//!
+//! Raft groups that are added later get new consumer groups, and take no existing consumer group away. If all
+//! replicas of a raft group are lost, only its own consumer groups get another coordinator group.
 
 use std::collections::BTreeSet;
 
@@ -44,8 +47,8 @@ pub fn is_coordinator_name(name: &str) -> bool {
 /// No entry changes two raft groups, and still a consumer group is only ever stored where the catalogue says:
 /// 1. A raft group creates a consumer group only with a claim that has not expired there.
 /// 2. It lets its claims expire once an hour. That does not affect the consumer groups that it stores.
-/// 3. The catalogue forgets a claim only if it has expired and its consumer group is not stored. That claim can never
-///    create the group, and a renewed one has another number.
+/// 3. The catalogue forgets a claim only if it has expired and its consumer group is not stored. That claim
+///    can never create the consumer group, and a renewed claim has another number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The coordinator group.
@@ -123,7 +126,8 @@ impl Catalogue {
             || !self.is_group_lost(group) && self.claims_of(group).next().is_some()
     }
 
-    /// A raft group with a fixed number of replicas may have only one.
+    /// Whether `group` may get new consumer groups. A raft group with a fixed number of replicas gets none,
+    /// because that number may be 1.
     fn takes_consumer_groups(&self, group: GroupId) -> bool {
         let is_auto = self.groups.get(&group).is_some_and(|known| known.replication == Replication::Auto);
         group != GroupId::META && is_auto && !self.is_group_lost(group) && !self.is_group_abandoned(group)
@@ -162,7 +166,7 @@ impl Catalogue {
         Outcome::Noted
     }
 
-    /// Whether a mirror sets the offsets of groups in this log.
+    /// Whether a mirror sets the offsets of consumer groups in this log.
     #[must_use]
     pub fn takes_copied_offsets(&self, log: LogId) -> bool {
         self.mirrored_by(log.generation).is_some()

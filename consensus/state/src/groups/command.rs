@@ -1,4 +1,7 @@
 //! Commands that change the offsets and the members of consumer groups.
+//!
+//! The coordinator of a consumer group proposes them, so that the next leader of its raft group finds the
+//! same state.
 
 use bytes::Bytes;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField, TEXT_BYTES_MAX};
@@ -32,9 +35,10 @@ encode_enum! {
         /// Deletes consumer groups with their offsets and members, at most [`LOGS_PER_ENTRY_MAX`]. A missing
         /// one is not an error.
         2 = Delete { names: Vec<String> as list LOGS_PER_ENTRY_MAX } since 1,
-        /// Counts one more hour, and deletes the consumer groups that were inactive for `hours_kept`.
-        /// The number `hour` never decreases. `active` names those without members that were active since the last
-        /// hour, at most [`LOGS_PER_ENTRY_MAX`]. Claims up to the number `claims_expired` create no group any more.
+        /// Counts one more hour, and deletes the consumer groups that were inactive for `hours_kept`. The
+        /// number `hour` never decreases. `active` names those without members that were active since the
+        /// last hour, at most [`LOGS_PER_ENTRY_MAX`]. Claims up to the number `claims_expired` create no
+        /// consumer group any more.
         3 = Age { hour: u64, hours_kept: u32, active: Vec<String>, claims_expired: u64 } since 1,
         /// Stores offsets of one consumer group that count only if their transaction commits, at most
         /// [`LOGS_PER_ENTRY_MAX`].
@@ -50,18 +54,19 @@ pub struct MembershipChange {
     /// The new epoch.
     pub epoch: i32,
     /// The new state.
-    pub state: Opaque,
+    pub state: OpaqueBytes,
     /// Whether `members` are all members. Otherwise the others stay as they are.
     pub is_complete: bool,
     /// Members by id, at most [`LOGS_PER_ENTRY_MAX`]. `None` removes one.
-    pub members: Vec<(String, Option<Opaque>)>,
+    pub members: Vec<(String, Option<OpaqueBytes>)>,
 }
 
-/// Bytes that only the coordinator of consumer groups reads. Encoded as their length (4) and the bytes.
+/// Bytes that only their receiver decodes, such as the coordinator of consumer groups. Encoded as their length
+/// (4) and the bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Opaque(pub Bytes);
+pub struct OpaqueBytes(pub Bytes);
 
-impl Field for Opaque {
+impl Field for OpaqueBytes {
     fn write(&self, out: &mut FieldWriter) {
         out.put(&u32::try_from(self.0.len()).unwrap_or(u32::MAX)).bytes(&self.0);
     }

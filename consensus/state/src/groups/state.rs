@@ -1,22 +1,22 @@
-//! Consumer groups: their committed offsets and their members, stored by one raft group for each consumer group.
+//! The committed offsets and the members of the consumer groups that one raft group stores.
 //!
-//! Why these are not cursors ([`crate::logs`]), although both are named offsets: a member commits
-//! the offsets of many partitions at one node, the coordinator. Their logs may be in several raft
-//! groups with different leaders. Cursors are stored with each log, so one commit would be several
-//! entries on several nodes, could succeed for some partitions only, and could not be fenced by the
-//! members of the consumer group.
+//! A member commits the offsets of many partitions in one request, and their logs may be in several raft
+//! groups. If each offset were stored with its log, as cursors are ([`crate::logs`]), one commit would be
+//! several entries on several nodes, and could succeed for some partitions only. Nor could the commit of an
+//! outdated member be refused in all these places. So one raft group stores all offsets of a consumer group.
 //!
-//! [`Catalogue::coordinator_group`](crate::machine::Catalogue::coordinator_group) names the raft group. Its
-//! leader coordinates the members. It stores them here as bytes that only it reads. Offsets and members have limits
-//! of their own, so neither displaces the other.
+//! [`Catalogue::coordinator_group`](crate::machine::Catalogue::coordinator_group) names that raft group. Its
+//! leader is the coordinator, and stores the members here as bytes that only coordinators read. Offsets and
+//! members have separate limits, so neither displaces the other.
 //!
-//! Each offset belongs to one log, so to one generation of the channel. This state machine does not
-//! know channels. The coordinator removes the offsets of ended generations with a later commit.
+//! Each offset belongs to one log, and a channel that is created again has new logs. This state machine does
+//! not know channels. The coordinator removes the offsets of deleted channels with a later commit.
 //!
 //! **Expiry without a clock.** While a raft group stores consumer groups, its leader proposes one
-//! [`ConsumerCommand::Age`] an hour. It measures the hour with a clock that cannot jump, and names
-//! the active groups that have no members. So a wrong clock deletes nothing, and a change of the leader only extends the
-//! time that offsets are kept.
+//! [`ConsumerCommand::Age`] an hour. It measures the hour with a clock that cannot jump, and names the
+//! consumer groups that were active without having members. Apply counts the hours, and deletes the consumer
+//! groups that were inactive for too many of them. So a wrong clock deletes nothing, and a change of the
+//! leader only keeps offsets longer.
 //!
 //! Readers on other threads share the state. Only apply writes it.
 
@@ -29,10 +29,10 @@ use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, ProducerId, RaftIndex};
 use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::records::TransactionEnd;
 
-use super::command::{ConsumerCommand, ConsumerOffset, MembershipChange, Opaque};
+use super::command::{ConsumerCommand, ConsumerOffset, MembershipChange, OpaqueBytes};
 use crate::command::{LOGS_PER_ENTRY_MAX, items};
 use crate::outcome::{Outcome, Refusal};
-use crate::shared::Shared;
+use crate::shared::SharedState;
 use crate::transactions::TransactionRefusal;
 
 /// Maximum number of consumer groups in one raft group. One entry can name all of them.
@@ -43,7 +43,7 @@ pub const CONSUMER_BYTES_MAX: u64 = 16 << 20;
 pub const MEMBERSHIP_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of the members of all consumer groups in one raft group.
 pub const ALL_MEMBERSHIP_BYTES_MAX: usize = 32 << 20;
-/// Hours for which a group without members and offsets is kept, so that tools can see and delete it.
+/// Hours for which a consumer group without members and offsets is kept, so that tools can see and delete it.
 const EMPTY_HOURS: u64 = 1;
 /// The size that one offset without metadata counts.
 const OFFSET_BYTES: u64 = 64;
@@ -52,7 +52,7 @@ const FULL: Refusal =
 const _: () = assert!(LOGS_PER_ENTRY_MAX == 4096);
 
 /// The consumer groups of one raft group.
-pub type ConsumerGroups = Shared<ConsumerState>;
+pub type ConsumerGroups = SharedState<ConsumerState>;
 
 /// The state of all consumer groups of one raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,11 +76,11 @@ pub struct ConsumerGroup {
     /// The members.
     pub membership: Membership,
     /// The offsets of open transactions. A checkpoint stores them with the transactions.
-    pub staged: Staged,
+    pub staged: StagedOffsets,
 }
 
 /// Offsets that count only if their transaction commits: by log and producer, each with its entry.
-pub type Staged = BTreeMap<(LogId, ProducerId), (RaftIndex, ConsumerOffset)>;
+pub type StagedOffsets = BTreeMap<(LogId, ProducerId), (RaftIndex, ConsumerOffset)>;
 
 /// More offsets than a raft group can store.
 pub(crate) fn offsets_max() -> usize {
@@ -96,19 +96,19 @@ impl Field for ConsumerGroup {
     fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
         let active = from.get("active")?;
         let offsets = from.map("offsets", offsets_max())?;
-        Ok(Self { active, offsets, membership: from.get("membership")?, staged: Staged::new() })
+        Ok(Self { active, offsets, membership: from.get("membership")?, staged: StagedOffsets::new() })
     }
 }
 
 /// The members of a consumer group, as its coordinator has saved them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// The group's own counter, which each rebalance increases. 0 if it has never had members.
+    /// The consumer group's own counter, which each rebalance increases. 0 if it has never had members.
     pub epoch: i32,
     /// What belongs to no single member.
-    pub state: Opaque,
+    pub state: OpaqueBytes,
     /// The members by id, at most [`LOGS_PER_ENTRY_MAX`].
-    pub members: BTreeMap<String, Opaque>,
+    pub members: BTreeMap<String, OpaqueBytes>,
 }
 
 encode_struct! {
@@ -130,7 +130,7 @@ impl Membership {
         }
 
         self.epoch = epoch;
-        self.state = if self.members.is_empty() { Opaque::default() } else { state };
+        self.state = if self.members.is_empty() { OpaqueBytes::default() } else { state };
     }
 
     fn bytes(&self) -> usize {
@@ -154,7 +154,8 @@ impl ConsumerGroups {
         set: Vec<(LogId, ConsumerOffset)>,
     ) -> Result<(), Refusal> {
         let mut state = self.write();
-        let new: Staged = set.into_iter().map(|(log, offset)| ((log, producer), (at, offset))).collect();
+        let new: StagedOffsets =
+            set.into_iter().map(|(log, offset)| ((log, producer), (at, offset))).collect();
         let known = state.groups.get(name);
         let freed =
             offset_bytes(new.keys().filter_map(|key| known?.staged.get(key)).map(|(_, offset)| offset));
@@ -165,10 +166,11 @@ impl ConsumerGroups {
 
         state.active_group(name, claim)?.staged.extend(new);
         state.bytes = bytes;
+        state.assert_consistent();
         Ok(())
     }
 
-    /// Commits or drops what `producer` has staged in the groups `names`.
+    /// Commits or drops what `producer` has staged in the consumer groups `names`.
     pub(crate) fn finish(&self, names: &BTreeSet<String>, producer: ProducerId, end: TransactionEnd) {
         let state = &mut *self.write();
         for name in names {
@@ -184,10 +186,14 @@ impl ConsumerGroups {
             }
             group.active = state.hour;
         }
+        state.assert_consistent();
     }
 
     pub(crate) fn apply(&self, command: ConsumerCommand) -> Outcome {
-        match self.write().apply(command) {
+        let mut state = self.write();
+        let applied = state.apply(command);
+        state.assert_consistent();
+        match applied {
             Ok(()) => Outcome::ConsumersChanged,
             Err(refusal) => Outcome::Refused(refusal),
         }
@@ -231,8 +237,9 @@ impl ConsumerState {
         self.groups.iter().map(|(name, group)| (name.as_str(), group))
     }
 
-    /// Adds the staged offsets of a group from a checkpoint. Returns whether the group exists.
-    pub(crate) fn restore_staged(&mut self, name: &str, staged: Staged) -> bool {
+    /// Adds the staged offsets of a consumer group from a checkpoint. Returns whether the consumer group
+    /// exists.
+    pub(crate) fn restore_staged(&mut self, name: &str, staged: StagedOffsets) -> bool {
         let Some(group) = self.groups.get_mut(name).filter(|group| group.staged.is_empty()) else {
             return false;
         };
@@ -285,8 +292,8 @@ impl ConsumerState {
         }
     }
 
-    /// The group `name`, for a change that cannot be refused any more. Creates it if necessary. A group without
-    /// members and offsets may make way for it.
+    /// The consumer group `name`, for a change that has passed all other checks. Creates it if necessary. A
+    /// consumer group without members and offsets may make way for it.
     fn active_group(&mut self, name: &str, claim: u64) -> Result<&mut ConsumerGroup, Refusal> {
         if !self.groups.contains_key(name) {
             if claim <= self.claims_expired {
@@ -299,6 +306,10 @@ impl ConsumerState {
             }
         }
 
+        debug_assert!(
+            self.groups.contains_key(name) || self.groups.len() < items(CONSUMER_GROUPS_MAX),
+            "one entry can name all consumer groups of a raft group"
+        );
         let group = self.groups.entry(name.to_owned()).or_default();
         group.active = self.hour;
         Ok(group)
@@ -335,8 +346,8 @@ impl ConsumerState {
         remove: &[LogId],
     ) -> Result<(), Refusal> {
         let known = self.groups.get(name);
-        // The offset that each log has afterwards. Only these are looked at, because a group may have
-        // very many.
+        // The offset that each log has afterwards. Only these are looked at, because a consumer group may
+        // have very many.
         let mut changes: BTreeMap<LogId, Option<ConsumerOffset>> =
             remove.iter().map(|log| (*log, None)).collect();
         changes.extend(set.into_iter().map(|(log, offset)| (log, Some(offset))));
@@ -387,6 +398,24 @@ impl ConsumerState {
         }
     }
 
+    /// Counts the sizes of a small state again, in builds with debug assertions. Each checkpoint checks a large
+    /// state.
+    fn assert_consistent(&self) {
+        let is_small = self.groups.len() <= 64 && self.bytes + wide(self.membership_bytes) <= 16 << 10;
+        if is_small {
+            debug_assert_eq!(
+                self.groups.values().map(ConsumerGroup::offset_bytes).sum::<u64>(),
+                self.bytes,
+                "each committed or staged offset is counted once"
+            );
+            debug_assert_eq!(
+                self.groups.values().map(|group| group.membership.bytes()).sum::<usize>(),
+                self.membership_bytes,
+                "each member is counted once"
+            );
+        }
+    }
+
     fn take(&mut self, name: &str) {
         if let Some(group) = self.groups.remove(name) {
             self.bytes -= group.offset_bytes();
@@ -395,7 +424,7 @@ impl ConsumerState {
     }
 }
 
-/// The hour, the number of the last expired claim, and the groups by name.
+/// The hour, the number of the last expired claim, and the consumer groups by name.
 impl Field for ConsumerState {
     fn write(&self, out: &mut FieldWriter) {
         out.put(&self.hour).put(&self.claims_expired).map(&self.groups, items(CONSUMER_GROUPS_MAX));
@@ -412,7 +441,7 @@ impl Field for ConsumerState {
 }
 
 impl ConsumerGroup {
-    /// A copy with the offsets only.
+    /// A copy with the committed and staged offsets, but without members.
     #[must_use]
     pub fn without_members(&self) -> Self {
         Self {
@@ -446,7 +475,7 @@ impl ConsumerGroup {
         offset_bytes(self.offsets.values()) + staged_bytes(&self.staged)
     }
 
-    /// Whether it has neither members nor offsets. It then makes way for a new group.
+    /// Whether it has neither members nor offsets. It then makes way for a new consumer group.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.offsets.is_empty() && self.staged.is_empty() && self.membership.members.is_empty()
@@ -457,7 +486,7 @@ const fn of_log(log: LogId) -> RangeInclusive<(LogId, ProducerId)> {
     (log, ProducerId(i64::MIN))..=(log, ProducerId(i64::MAX))
 }
 
-fn staged_bytes(staged: &Staged) -> u64 {
+fn staged_bytes(staged: &StagedOffsets) -> u64 {
     offset_bytes(staged.values().map(|(_, offset)| offset))
 }
 

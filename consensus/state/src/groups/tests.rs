@@ -3,7 +3,7 @@
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_wire::ids::{LeaderEpoch, Offset, Term};
 
-use super::command::{ConsumerCommand, ConsumerOffset, MembershipChange, Opaque};
+use super::command::{ConsumerCommand, ConsumerOffset, MembershipChange, OpaqueBytes};
 use super::state::{CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, MEMBERSHIP_BYTES_MAX};
 use crate::command::Command;
 use crate::machine::tests::world::{DATA_GROUP, World, log};
@@ -24,8 +24,8 @@ pub(crate) fn offset(at: u64, metadata: &str) -> ConsumerOffset {
 
 /// Gives the only member of a group so many bytes, or removes it.
 fn member(name: &str, bytes: Option<usize>) -> ConsumerCommand {
-    let members = vec![("a".to_owned(), bytes.map(|bytes| Opaque(vec![0; bytes].into())))];
-    let change = MembershipChange { epoch: 1, state: Opaque::default(), is_complete: false, members };
+    let members = vec![("a".to_owned(), bytes.map(|bytes| OpaqueBytes(vec![0; bytes].into())))];
+    let change = MembershipChange { epoch: 1, state: OpaqueBytes::default(), is_complete: false, members };
     ConsumerCommand::SetMembers { name: name.to_owned(), claim: 1, change }
 }
 

@@ -1,4 +1,9 @@
-//! The keys in the catalogue, and the work that remains for them.
+//! The keys of all channels in the catalogue (the cluster's metadata), each encrypted (*wrapped*) with a
+//! master key that the operator provides.
+//!
+//! Old records need their old keys, so a channel keeps all its keys until it is deleted. The catalogue also
+//! stores which key each log has reported as its key for new batches. A new leader sees from these reports
+//! which logs still need their new key, after encryption was enabled or the keys were rotated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,9 +21,10 @@ use crate::command::items;
 use crate::machine::catalogue::{Catalogue, count};
 use crate::outcome::{Outcome, Refusal};
 
-/// Stands for a channel, and has the keys that encrypt password keys. No channel has this generation.
+/// The keys that encrypt password keys are stored like those of a channel, under this generation. No channel
+/// has it.
 pub const PASSWORDS: Generation = Generation(0);
-/// A rotation is refused after so many, or if a channel has so many keys.
+/// A rotation is refused after so many rotations, or if a channel has so many keys.
 const ROTATIONS_MAX: u32 = 2_000;
 /// A channel with so many keys adopts no more. The rest of its list is for the key of a running rotation.
 pub const ADOPTED_KEYS_MAX: u32 = 4_000;
@@ -37,13 +43,14 @@ pub(crate) struct Keys {
     revised_at: Generation,
     /// Each master key that the cluster has used, and whether it is retired.
     masters: Arc<BTreeMap<MasterKeyId, bool>>,
-    channels: PersistentMap<Generation, OfChannel>,
+    channels: PersistentMap<Generation, ChannelKeyState>,
     /// The master keys that the ended generations needed last.
     deleted: PersistentMap<Generation, BTreeSet<MasterKeyId>>,
 }
 
+/// The keys of one channel, and which key each of its logs has reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct OfChannel {
+struct ChannelKeyState {
     /// The revision that has added `current`.
     revision: u64,
     current: KeyId,
@@ -54,7 +61,7 @@ struct OfChannel {
     logs: BTreeMap<Partition, LogKey>,
 }
 
-encode_struct!(OfChannel { revision, current, keys, is_enforced, logs });
+encode_struct!(ChannelKeyState { revision, current, keys, is_enforced, logs });
 
 impl Field for Keys {
     fn write(&self, out: &mut FieldWriter) {
@@ -97,7 +104,7 @@ impl Catalogue {
         self.keys.as_ref().map_or(0, |keys| keys.revision)
     }
 
-    fn key_state(&self, generation: Generation) -> Option<&OfChannel> {
+    fn key_state(&self, generation: Generation) -> Option<&ChannelKeyState> {
         self.keys.as_ref()?.channels.get(&generation)
     }
 
@@ -193,7 +200,7 @@ impl Catalogue {
     /// Whether a channel, or [`PASSWORDS`], has not taken all steps of this revision.
     #[must_use]
     pub fn has_key_work(&self, generation: Generation) -> bool {
-        let is_behind = |state: &OfChannel| {
+        let is_behind = |state: &ChannelKeyState| {
             let live = self.channel_of(generation).filter(|channel| channel.is_live());
             let reported = state.logs.values().filter(|log| log.key == state.current).count();
             state.keys.iter().any(|key| Some(key.master) != self.master_key())
@@ -301,15 +308,27 @@ impl Catalogue {
         let current = key.id;
 
         if let Some(state) = keys.channels.get_mut(&owner) {
+            debug_assert!(state.revision < revision, "a channel gets one fresh key in each revision");
+            let older_keys = state.keys.len();
             if seeded!(RotationDropsKey) {
                 state.keys.pop();
             }
             state.keys.push(key);
             state.revision = revision;
             state.current = current;
+            debug_assert_eq!(
+                state.keys.len(),
+                older_keys + 1,
+                "a rotation keeps all older keys of a channel"
+            );
         } else {
-            let first =
-                OfChannel { revision, current, keys: vec![key], is_enforced: false, logs: BTreeMap::new() };
+            let first = ChannelKeyState {
+                revision,
+                current,
+                keys: vec![key],
+                is_enforced: false,
+                logs: BTreeMap::new(),
+            };
             keys.channels.insert_mut(owner, first);
         }
     }
@@ -317,12 +336,17 @@ impl Catalogue {
     fn wrap_key(&mut self, owner: Generation, key: WrappedKey) {
         let keys = self.keys.as_mut().filter(|keys| keys.master == key.master);
         let Some(state) = keys.and_then(|keys| keys.channels.get_mut(&owner)) else { return };
+        let id = key.id;
         let has_space = count(state.keys.len()) < ADOPTED_KEYS_MAX;
         match state.keys.iter_mut().find(|known| known.id == key.id) {
             Some(known) if known.master != key.master => *known = key,
             None if has_space && !(seeded!(RotationDropsKey) && state.revision > 1) => state.keys.push(key),
             Some(_) | None => {}
         }
+        debug_assert!(
+            !has_space || state.keys.iter().any(|known| known.id == id),
+            "a channel with space keeps each key that it is given"
+        );
     }
 
     fn report_key(&mut self, log: LogId, report: LogKey) {
@@ -334,11 +358,19 @@ impl Catalogue {
         let known = state.logs.entry(log.partition).or_insert(report);
         // A log that has lost its mark in an unsafe recovery takes all its records for plain.
         *known = LogKey { key: report.key, plain_end: known.plain_end.min(report.plain_end) };
+        debug_assert!(
+            count(state.logs.len()) <= partitions,
+            "only the partitions of a channel report its key"
+        );
         state.is_enforced |= count(state.logs.len()) == partitions;
     }
 
     /// Removes the keys of a channel whose logs are all closed.
     pub(crate) fn forget_keys(&mut self, generation: Generation) {
+        debug_assert!(
+            self.channel_of(generation).is_none(),
+            "no key leaves the catalogue before its channel"
+        );
         let masters: BTreeSet<_> = self.keys_of(generation).iter().map(|key| key.master).collect();
         let Some(keys) = self.keys.as_mut().filter(|_| !masters.is_empty()) else { return };
         keys.channels.remove_mut(&generation);

@@ -1,4 +1,6 @@
-//! The commands that change the keys in the catalogue, and their refusals.
+//! The commands that change the keys in the catalogue (the cluster's metadata), and their refusals.
+//!
+//! A command may be late or repeated. So an item that is out of date changes nothing.
 
 use tidelog_messages::access::UserKeys;
 use tidelog_wire::codes::Coded;

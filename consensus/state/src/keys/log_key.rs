@@ -1,10 +1,12 @@
 //! The key that a log demands of new batches.
 //!
-//! A leader chooses a key before it proposes a batch, and may be slow or out of date. Only the order of the group's
-//! entries says for certain what comes after an enabling or a rotation. So apply has the last word.
+//! After encryption is enabled, no plain (unencrypted) batch may reach the log. After a rotation, no batch
+//! with the old key may reach it. But a leader chooses the key before it proposes a batch, and may be slow or
+//! out of date. Only the order of the raft entries says for certain what comes after the change. So apply
+//! checks the key of each batch again.
 //!
-//! A log accepts a key that it does not know yet. So a leader changes to a new key first, and tells the log afterwards.
-//! Then no client sees a refusal, unless its batch was on its way during both steps.
+//! A log accepts a key that it does not know yet. So a leader changes to a new key first, and tells the log
+//! afterwards. Then no client sees a refusal, unless its batch was on its way during both steps.
 
 use tidelog_engine::log::LogError;
 use tidelog_engine::seeded;

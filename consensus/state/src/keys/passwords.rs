@@ -1,11 +1,13 @@
-//! Password keys in a cluster that encrypts.
+//! Encrypts the password keys of users, in a cluster that encrypts.
 //!
-//! A node seals the two secret keys of a password before it proposes them, with a key of [`PASSWORDS`](super::PASSWORDS).
-//! Salt and iterations stay readable, as each login shows them. A sealed key is longer than any plain one, so commands
-//! and checkpoints keep their fields.
+//! The catalogue (the cluster's metadata) is on every disk, so a stolen disk would reveal the two secret keys
+//! that SCRAM derives from each password. A node therefore *seals* (encrypts) these keys before it proposes
+//! them, with a key that the cluster keeps for this purpose ([`PASSWORDS`](super::PASSWORDS)). Salt and
+//! iterations stay readable, because each login shows them anyway. A sealed key is longer than any plain key,
+//! so commands and checkpoints need no further field.
 //!
-//! Apply refuses plain keys once the cluster encrypts. So a key that is still plain has not changed since then, and
-//! sealing it cannot bring an old password back.
+//! Apply refuses plain keys once the cluster encrypts. So a key that is still plain has not changed since
+//! then, and sealing it cannot bring an old password back.
 
 use std::sync::Arc;
 

@@ -1,25 +1,35 @@
-//! Writes the frames of large batches before their entries are committed (`tidelog_consensus::raft_log::WrittenAhead`).
+//! Writes the frames of large batches (the batches as a segment stores them) before their entries are
+//! committed (`tidelog_consensus::raft_log::UnsyncedFrames`).
 //!
-//! The frame of an entry depends only on the entries up to it. If it is committed, so are those before it in this raft
-//! log. So the frame is known, as long as nothing but appends changes the log in between, and each of them is new for
-//! certain. Everything else ends what is written ahead for that log, until it is applied. No state changes here.
+//! Normally a batch goes to disk twice: into the raft log, and later into its segment. If the frame is
+//! already in the segment, the raft log needs only a reference. But a frame has its offsets and the running
+//! hash of the log (its *chain*), so this file must predict what apply will do. It changes no replicated
+//! state.
 //!
-//! A write in a transaction is such an append if it ends no older transaction of its producer. Otherwise it may add
-//! control batches to any log of the group.
+//! The frame of an entry depends only on the entries up to that entry. If the entry is committed, so are all
+//! entries before it in this raft log. So the frame is known in advance if both conditions hold:
+//! 1. Among the unapplied entries before it, only appends change the log.
+//! 2. Each of these appends is certainly new: it is neither a retry nor refused.
+//!
+//! Any other entry for the log stops the writing ahead, until that entry is applied. For example, with the
+//! entries append, append, trim, append, only the first two frames are written ahead.
+//!
+//! A write in a transaction counts as an append unless it ends an older transaction of its producer. Ending a
+//! transaction may add control batches to any log of the raft group.
 //!
 //! Not here: comparing the frames when their entries are applied (the engine).
 
 use std::collections::BTreeMap;
 
 use raft::eraftpb::Entry;
-use tidelog_consensus::raft_log::WrittenAhead;
+use tidelog_consensus::raft_log::UnsyncedFrames;
 use tidelog_engine::log::SpaceAhead;
 use tidelog_engine::replica::{EntryId, ProducerStamp};
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::{LogTransactions, OPEN_TRANSACTIONS_MAX};
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, RaftIndex, Term};
 
-use super::appends::{Append, Candidate, Judged, Source, judge};
+use super::appends::{Append, BatchVerdict, Candidate, Source, judge};
 use super::command::LogCommand;
 use super::group_producers::GroupProducers;
 use crate::command::{self, Command};
@@ -30,7 +40,7 @@ use crate::mirrors::{LogMode, LogsCommand};
 use crate::transactions::{Participant, Permit, Transaction};
 
 /// What a raft group has applied, and its next entries without a gap.
-struct Outlook<'a> {
+struct UnappliedEntries<'a> {
     group: GroupId,
     producers: &'a GroupProducers,
     participant: &'a Participant,
@@ -46,7 +56,7 @@ impl DataMachine {
         &mut self,
         log: LogId,
         unapplied: &[Entry],
-        written: &mut WrittenAhead,
+        written: &mut UnsyncedFrames,
     ) -> SpaceAhead {
         let Some(opened) = self.logs.get_mut(&log) else { return SpaceAhead::None };
         let space = opened.writer.space_ahead();
@@ -58,9 +68,13 @@ impl DataMachine {
         let commands = unapplied.iter().map(parts).sum();
         let new = self.transactions.read(|state| {
             let participant = &state.participant;
-            opened.certain(log, &Outlook { group, producers, participant, unapplied, commands })
+            opened.certain(log, &UnappliedEntries { group, producers, participant, unapplied, commands })
         });
         let Some(new) = new else { return space };
+        debug_assert!(
+            new.is_sorted_by(|before, after| before.stamp.raft_index < after.stamp.raft_index),
+            "frames are written ahead in the order of their entries"
+        );
         let batches: Vec<_> = new.iter().map(|next| (&next.batch, next.stamp)).collect();
 
         match opened.writer.write_ahead(&batches) {
@@ -89,7 +103,7 @@ impl DataMachine {
 impl OpenedLog {
     /// The batches that certainly follow the frames that this log has written ahead. `None` if these frames are of
     /// other entries.
-    fn certain(&self, log: LogId, outlook: &Outlook<'_>) -> Option<Vec<Candidate>> {
+    fn certain(&self, log: LogId, outlook: &UnappliedEntries<'_>) -> Option<Vec<Candidate>> {
         let config = self.writer.config();
         let ahead = self.writer.ahead();
         let mut appends = outlook.appends(log);
@@ -112,7 +126,7 @@ impl OpenedLog {
 
         let is_new = |(append, permit): (Append, Option<Box<Permit>>)| {
             let source = if permit.is_some() { Source::Transaction } else { Source::Producer };
-            let Ok(Judged::Valid(next)) = judge(append, outlook.group, log, config, source) else {
+            let Ok(BatchVerdict::Valid(next)) = judge(append, outlook.group, log, config, source) else {
                 return None;
             };
             let is_certain = keeps_kind(next.producer, permit.is_some())
@@ -132,7 +146,7 @@ impl OpenedLog {
         next: &Candidate,
         permit: &Permit,
         earlier: usize,
-        outlook: &Outlook<'_>,
+        outlook: &UnappliedEntries<'_>,
     ) -> bool {
         let (Some(owner), Some(stamp)) = next.sender() else { return false };
         let ProducerEpoch { id, epoch } = permit.transaction.producer;
@@ -149,7 +163,7 @@ impl OpenedLog {
     }
 }
 
-impl Outlook<'_> {
+impl UnappliedEntries<'_> {
     /// The appends to `log` and their permits, up to the first other entry that may change it.
     fn appends(&self, log: LogId) -> impl Iterator<Item = (Append, Option<Box<Permit>>)> {
         let mut numbers = BTreeMap::new();

@@ -1,23 +1,26 @@
-//! Appends. Batches that were committed together are written together.
+//! Applies appends, and writes consecutive batches of one log with one call.
 //!
-//! For a small batch, a write call costs more than all other work of apply. So consecutive entries
-//! for the same log share one call.
+//! For a small batch, a write call costs more than all other work of apply. So consecutive entries for the
+//! same log share one call.
 //!
-//! Replicas group entries differently, and no outcome may depend on that. So each batch is judged as
-//! if all earlier ones were in the log already:
-//! - If its producer has another batch in the group, it joins only if it continues the sequence.
-//!   Then it is new for certain.
-//! - If the log or its raft group has almost too many producers, an append may remove one or take the last space. A batch
-//!   that this could affect joins no others.
-//! - A batch that is not new, or that cannot join, is judged again after the group is written.
+//! Replicas receive entries in different portions, so they combine different batches. No outcome may depend
+//! on that. So each batch is checked as if all earlier batches were in the log already:
+//! - If its producer has an earlier batch in the same write, the batch joins the write only if it continues
+//!   that sequence. Then it is certainly new.
+//! - If the log or its raft group is near its limit of producers, an append may evict a producer or take the
+//!   last free place. A batch that this could affect joins no other batches.
+//! - A batch that is not new, or that cannot join, is checked again after the earlier batches are written.
+//!
+//! For example, the sequences 0, 1, 1 of one producer arrive together. The first two batches share a write.
+//! The third batch is checked after that write, and is confirmed as a duplicate.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tidelog_consensus::invariants::{Contradiction, GroupInvariant, at_most, check};
-use tidelog_engine::log::{AppendManyError, AppendStamp, Appended};
+use tidelog_engine::log::{AppendManyError, AppendStamp, AppendedBatch};
 use tidelog_engine::replica::{
-    EntryId, LogConfig, LogState, ProducerStamp, RecordedBatch, SequenceCheck, StoredAt,
+    BatchLocation, EntryId, LogConfig, LogState, ProducerStamp, RecordedBatch, SequenceCheck,
 };
 use tidelog_engine::seeded;
 use tidelog_engine::segment::frame::chain_after;
@@ -93,8 +96,8 @@ pub(crate) enum Source {
     Copy(Option<Chain>),
 }
 
-/// A batch by itself, without a look at its producer.
-pub(crate) enum Judged {
+/// Whether a batch is valid by itself, without a look at its producer.
+pub(crate) enum BatchVerdict {
     Valid(Candidate),
     Refused(Refusal),
 }
@@ -121,7 +124,7 @@ impl DataMachine {
 
         for append in appends {
             match judge(append, group, log, opened.writer.config(), Source::Producer) {
-                Ok(Judged::Valid(next))
+                Ok(BatchVerdict::Valid(next))
                     if opened.joins(
                         together.iter().map(Candidate::sender),
                         &next,
@@ -141,8 +144,8 @@ impl DataMachine {
                         outcomes,
                     )?;
                     match judged? {
-                        Judged::Refused(refusal) => outcomes.push(Outcome::Refused(refusal)),
-                        Judged::Valid(next) => {
+                        BatchVerdict::Refused(refusal) => outcomes.push(Outcome::Refused(refusal)),
+                        BatchVerdict::Valid(next) => {
                             match opened
                                 .inside_transaction(&next)
                                 .or_else(|| opened.known(log, &self.producers, &next, None))
@@ -180,18 +183,31 @@ impl DataMachine {
         let not_open = self.not_open(log);
         let Some(opened) = self.logs.get(&log) else { return Ok(not_open) };
         let next = match judge(append, group, log, opened.writer.config(), Source::Producer)? {
-            Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
-            Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
+            BatchVerdict::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
+            BatchVerdict::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
         let conflict = expected_end.and_then(|expected| opened.refuse_other_end(expected));
         let known =
             opened.inside_transaction(&next).or_else(|| opened.known(log, &self.producers, &next, resumes));
+        let is_duplicate = matches!(known, Some(Outcome::Appended { .. }));
         let decided = if seeded!(ConditionBeforeDuplicate) { conflict.or(known) } else { known.or(conflict) };
 
-        match decided {
-            Some(outcome) => Ok(outcome),
-            None => self.append_one(log, next),
+        debug_assert!(
+            !is_duplicate || matches!(decided, Some(Outcome::Appended { .. })),
+            "a retry is confirmed, whatever its condition says"
+        );
+        if let Some(outcome) = decided {
+            return Ok(outcome);
         }
+
+        let outcome = self.append_one(log, next)?;
+        debug_assert!(
+            expected_end.is_none_or(
+                |end| matches!(outcome, Outcome::Appended { base_offset, .. } if base_offset == end)
+            ),
+            "a conditional append begins at the expected offset"
+        );
+        Ok(outcome)
     }
 
     /// Appends a batch that is new.
@@ -223,11 +239,11 @@ impl DataMachine {
         }
 
         let next = match judge(append, group, log, opened.writer.config(), Source::Copy(after))? {
-            Judged::Valid(next) => {
+            BatchVerdict::Valid(next) => {
                 let stamp = AppendStamp { leader_epoch: LeaderEpoch::ZERO, ..next.stamp };
                 Candidate { producer: None, stamp, ..next }
             }
-            Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
+            BatchVerdict::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
 
         let state = opened.writer.state();
@@ -286,7 +302,7 @@ pub(crate) fn judge(
     log: LogId,
     config: LogConfig,
     source: Source,
-) -> Result<Judged, ApplyError> {
+) -> Result<BatchVerdict, ApplyError> {
     let Append { at, append_time, owner, batch } = append;
     let after = if let Source::Copy(after) = source { after } else { None };
     let is_transactional = || BatchHeader::parse(&batch).is_ok_and(|header| header.is_transactional());
@@ -303,14 +319,20 @@ pub(crate) fn judge(
         Err(source) if is_damage(&source) => {
             return Err(ApplyError::DamagedBatch { group, log, index: at.index, source });
         }
-        Err(error) => return Ok(Judged::Refused(Refusal::InvalidBatch { reason: error.to_string() })),
+        Err(error) => return Ok(BatchVerdict::Refused(Refusal::InvalidBatch { reason: error.to_string() })),
     };
 
     let Some(leader_epoch) = leader_epoch(config, at) else {
-        return Ok(Judged::Refused(Refusal::EpochExhausted { log }));
+        return Ok(BatchVerdict::Refused(Refusal::EpochExhausted { log }));
     };
     let stamp = AppendStamp { raft_index: at.index, append_time, leader_epoch, chain: after };
-    Ok(Judged::Valid(Candidate { owner, producer: ProducerStamp::of(&batch), batch, stamp, resumes: false }))
+    Ok(BatchVerdict::Valid(Candidate {
+        owner,
+        producer: ProducerStamp::of(&batch),
+        batch,
+        stamp,
+        resumes: false,
+    }))
 }
 
 /// Whether the bytes of a batch may differ from those of other replicas, because no checksum has confirmed them.
@@ -492,6 +514,23 @@ impl OpenedLog {
         check(is_new, GroupInvariant::ProducerContinues, producer.first_sequence, next)
     }
 
+    /// Checks that the mode and the key of this log allow `next`, in builds with debug assertions.
+    fn assert_admitted(&self, next: &Candidate) {
+        let header = next.batch.header();
+        let is_of_client = next.owner.is_some() || next.producer.is_some();
+        debug_assert!(
+            !is_of_client || self.mode() == LogMode::Writable,
+            "clients append only to writable logs"
+        );
+        debug_assert!(
+            self.marks.read(|marks| marks.key.is_none())
+                || header.is_encrypted()
+                || header.is_control()
+                || next.batch.count() == 0,
+            "a log with a key takes no plain records"
+        );
+    }
+
     /// Writes the batches and empties `together`. Adds an outcome for each appended batch.
     pub(crate) fn write(
         &mut self,
@@ -506,16 +545,22 @@ impl OpenedLog {
             return Ok(());
         }
 
+        together.iter().for_each(|next| self.assert_admitted(next));
         let batches: Vec<_> = together.iter().map(|next| (&next.batch, next.stamp)).collect();
         let ahead_to = self.writer.ahead().back().map(|last| last.raft_index);
         let (appended, error) = match self.writer.append_many(&batches) {
             Ok(appended) => (appended, None),
             Err(AppendManyError { done, error }) => (done, Some(error)),
         };
+        debug_assert!(
+            appended.is_sorted_by(|before, after| before.last_offset.plus(1) == after.base_offset),
+            "batches get consecutive offsets"
+        );
+        debug_assert!(error.is_some() || appended.len() == together.len(), "a write stops only for an error");
         let failed = together.get(appended.len()).map(|next| next.stamp.raft_index);
 
         for (next, appended) in together.drain(..).zip(appended) {
-            let Appended { base_offset, last_offset, chain, append_time } = appended;
+            let AppendedBatch { base_offset, last_offset, chain, append_time } = appended;
             self.check(&next, append_time).map_err(|found| found.of(group, next.stamp.raft_index))?;
             self.append_time = append_time;
             if Some(next.stamp.raft_index) > ahead_to {
@@ -524,10 +569,14 @@ impl OpenedLog {
             if let Some(producer) = next.producer {
                 let is_open = |id| self.writer.transactions(|known| known.open().contains_key(&id));
                 let is_transactional = next.batch.header().is_transactional();
-                let stored = StoredAt { base_offset, chain, append_time };
+                let stored = BatchLocation { base_offset, chain, append_time };
                 let mut producers = self.producers.write();
                 let before = next.owner.map(|owner| (owner, producers.count_of(owner)));
                 producers.record(next.owner, is_transactional, &producer, stored, is_open);
+                debug_assert!(
+                    matches!(producers.check(next.owner, &producer), SequenceCheck::Duplicate(_)),
+                    "the retry of an appended batch is a duplicate"
+                );
                 if let Some((owner, before)) = before {
                     in_group.change(owner, before, producers.count_of(owner));
                 }

@@ -1,13 +1,18 @@
-//! Applies the commands of one open log ([`LogCommand`]).
+//! Applies the commands that change one open log ([`LogCommand`]), such as a trim or a new cursor.
 //!
-//! **Two starts.** The engine knows one start, that of the records on the nodes. If the archive has older
-//! records, the log start is below it. It is one of the log's marks, and readers get the older records from
-//! the archive.
+//! **Two starts.** The *archive*, which has copies of segments in an object store or a directory, may have
+//! older records than the nodes, and clients can still read these records. So a log has two starts:
+//! - The *local start* is the first record on the nodes. The engine knows only this start.
+//! - The *log start* is the first record that clients can read. If it is below the local start, the log
+//!   stores it separately, and readers get the records in between from the archive.
 //!
-//! A log has no gaps. So if the nodes remove records that are not archived, the log start rises, too. The
-//! archive keeps its older records for a restore, until a trim or retention names an offset above them.
+//! Readers must find no gap between the archive and the nodes. So if the nodes remove records that are not
+//! archived, the log start rises too. For example, the archive has the offsets 0 to 99, and the nodes remove
+//! all offsets below 150. Then the log starts at 150. The archive keeps 0 to 99 for a restore, until a trim
+//! or retention names an offset above them.
 //!
-//! Not here: compaction itself. A command only sets its goal, and each replica gets there by itself.
+//! Not here: compaction itself. A command only sets the offset up to which to compact, and each replica then
+//! compacts by itself.
 
 use tidelog_engine::log::LogError;
 use tidelog_engine::log::compaction::CompactionGoal;
@@ -43,7 +48,8 @@ impl DataMachine {
         let group = self.group;
         let cannot = |action| move |source| ApplyError::CannotChange { group, log, action, source };
         let not_trimmed = cannot("set the log's start");
-        Ok(match command {
+        let (first, local) = opened.starts();
+        let outcome = match command {
             LogCommand::SetLogStart { start } => opened.set_log_start(start).map_err(not_trimmed)?,
             LogCommand::SetLocalStart { start } => opened.set_local_start(start).map_err(not_trimmed)?,
             LogCommand::SkipArchive { start } => opened.skip_archive(start).map_err(not_trimmed)?,
@@ -63,6 +69,7 @@ impl DataMachine {
                 Outcome::Noted
             }
             LogCommand::ExpireProducers { before } => {
+                let in_transactions = cfg!(debug_assertions).then(|| opened.producers_in_transactions());
                 let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
                 self.producers.subtract(opened.producers.view().counts());
                 if seeded!(ExpireOpenProducer) {
@@ -70,15 +77,26 @@ impl DataMachine {
                 }
 
                 opened.producers.write().expire(before, is_open);
+                debug_assert_eq!(
+                    Some(opened.producers_in_transactions()),
+                    in_transactions,
+                    "no producer expires during its transaction"
+                );
                 self.producers.add(opened.producers.view().counts());
                 opened.expiry = Expiry::of(&opened.producers.view());
                 self.expiring.remove(&log);
                 Outcome::ProducersExpired
             }
             LogCommand::EvictProducers { below } => {
+                let in_transactions = cfg!(debug_assertions).then(|| opened.producers_in_transactions());
                 let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
                 self.producers.subtract(opened.producers.view().counts());
                 opened.producers.write().evict(below, kept, is_open);
+                debug_assert_eq!(
+                    Some(opened.producers_in_transactions()),
+                    in_transactions,
+                    "no producer is evicted during its transaction"
+                );
                 self.producers.add(opened.producers.view().counts());
                 self.watch_producers(log);
                 Outcome::ProducersExpired
@@ -91,7 +109,13 @@ impl DataMachine {
                 self.uncount_cursors(at, usize::from(existed))?;
                 Outcome::CursorDeleted
             }
-        })
+        };
+
+        debug_assert!(
+            self.logs.get(&log).map(OpenedLog::starts).is_some_and(|now| now.0 >= first && now.1 >= local),
+            "neither start of a log ever falls"
+        );
+        Ok(outcome)
     }
 }
 
@@ -102,6 +126,13 @@ impl OpenedLog {
         let first = self.marks.read(|marks| marks.archived_from).unwrap_or(local);
         debug_assert!(first <= local, "the archive has the older records: {first}, {local}");
         (first, local)
+    }
+
+    /// The number of known producers that have an open transaction in this log.
+    fn producers_in_transactions(&self) -> usize {
+        let open: Vec<_> = self.writer.transactions(|known| known.open().keys().copied().collect());
+        let producers = self.producers.view();
+        open.into_iter().filter(|id| producers.unowned.contains(*id) || producers.has_owner(*id)).count()
     }
 
     /// No command may name a position that the log has not reached.

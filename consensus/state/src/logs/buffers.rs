@@ -1,6 +1,11 @@
-//! The write buffers of logs. They change when a file gets its frames, and never what it gets.
+//! Flushes the write buffers of logs.
 //!
-//! A group with a buffer gives no checkpoint, so a caller that forgets to flush loses nothing.
+//! A write call for each small frame (a batch as a segment stores it) is expensive, so a busy log collects
+//! frames in memory. That changes when a file gets its frames, and never which frames it gets.
+//!
+//! A checkpoint must not name frames that are only in memory. So no checkpoint can be taken while a log of
+//! the raft group has a buffer. A caller that forgets to flush therefore only delays the checkpoint, and the
+//! raft log still has the batches.
 //!
 //! Not here: the buffer itself (`tidelog_engine::log`), and when to flush (`tidelog-node`).
 

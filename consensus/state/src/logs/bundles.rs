@@ -1,9 +1,11 @@
-//! Applies a [bundle](crate::command::Command::Bundle), also if the disk fills up between two of its batches.
+//! Applies a [bundle](crate::command::Command::Bundle): one entry with batches for several logs.
 //!
-//! Readers have then seen the earlier batches, so apply cannot take them back. The machine keeps their outcomes instead, and the
-//! next attempt continues behind them. Until then the machine is between two entries, and gives no checkpoint.
+//! The disk may fill up between two batches of a bundle. Readers have then seen the earlier batches, so apply
+//! cannot take them back. The state machine keeps their outcomes instead, and the next attempt continues
+//! behind them. Until then it is in the middle of an entry, and no checkpoint can be taken.
 //!
-//! A crash needs nothing special. The restart applies the whole entry again, and finds the frames that exist.
+//! A crash needs nothing special. The restart applies the whole entry again, and does not write the batches
+//! again that the segments have already.
 
 use bytes::Bytes;
 use tidelog_consensus::invariants::{GroupInvariant, equal};
@@ -38,6 +40,10 @@ impl DataMachine {
         batches: Bytes,
     ) -> Result<Outcome, ApplyError> {
         let mut outcomes = std::mem::take(&mut self.bundle_outcomes);
+        debug_assert!(
+            outcomes.is_empty() || outcomes.len() < appends.len(),
+            "an interrupted bundle has an append left"
+        );
         outcomes.reserve(appends.len());
         for (append, batch) in with_batches(appends, batches).skip(outcomes.len()) {
             let BundledAppend { log, append_time, owner, .. } = *append;

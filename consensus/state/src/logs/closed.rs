@@ -1,12 +1,13 @@
-//! The generations whose logs a group has closed permanently.
+//! The deleted channels whose logs a raft group has closed permanently. Each is named by its *generation*, a
+//! number that rises with each new channel.
 //!
-//! An `OpenLogs` that was proposed before a deletion may be applied after it, and must not open the
-//! logs again. So the group remembers closed generations. For each it keeps the highest leader
-//! epoch that its logs can have; the name's next generation must start above it.
+//! An `OpenLogs` that was proposed before a deletion may be applied after the deletion, and must not open the
+//! logs again. So the raft group remembers closed generations. For each generation it keeps the highest
+//! leader epoch that the logs can have. The next channel of the same name must start above that epoch.
 //!
-//! The number of entries is bounded. Generations only increase, and a channel is opened long before
-//! ten thousand others are deleted. Beyond [`CLOSED_MAX`], the lowest generation is dropped. From
-//! then on, every generation up to it counts as closed, unless its logs are open.
+//! The list is bounded. Beyond [`CLOSED_MAX`], the lowest generation is dropped. From then on, every
+//! generation up to the dropped generation counts as closed, unless its logs are open. That is safe because
+//! generations only increase, and a channel is opened long before ten thousand other channels are deleted.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,8 @@
-//! Commands that change one open log, besides appends. [`Command::Log`](crate::command::Command::Log) names the log.
+//! Commands that change one open log, besides appends. [`Command::Log`](crate::command::Command::Log) names
+//! the log.
 //!
-//! Each of them can be repeated without a further effect.
+//! A proposer does not always learn whether its entry was committed, and then proposes the command again. So
+//! a repeated command has no further effect.
 
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{Chain, LogId, Offset, TimestampMs};

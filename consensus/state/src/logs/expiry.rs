@@ -1,13 +1,16 @@
-//! Expiry of a log's idempotent producers.
+//! Finds the idempotent producers of a log that have expired.
 //!
-//! A producer expires if it has not appended for [`EXPIRY_MS`] of the log's own time. This time
-//! advances only by appends, so expiry is checked only on appends, and a log without appends costs
-//! nothing. Apply has no clock, and every replica must remove a producer at the same entry. So the
-//! group's leader proposes an entry that removes the producers.
+//! Producers do not say goodbye, so a log must forget idle producers. Every replica must forget a producer at
+//! the same entry, and apply has no clock. So the leader of the raft group proposes an entry that removes
+//! them.
 //!
-//! A check over all producers costs time proportional to their number. So the log caches a lower
-//! bound of their last append times and recomputes it only when this bound could be due. One entry
-//! removes the producers of about an hour.
+//! A producer expires if it has not appended for [`EXPIRY_MS`] of the log's own time. The time of a log is
+//! the append time of its newest batch. This time advances only by appends. So only appends check for expiry,
+//! and an idle log costs nothing. A producer with an open transaction in the log never expires.
+//!
+//! A check over all producers takes time proportional to their number. So the log caches a lower bound of
+//! their last append times, and recomputes the bound only when it could be due. Removal is due only an hour
+//! after the first producer has expired, so that one entry removes many producers.
 //!
 //! Not here: when the leader proposes the entry ([`Expiries`](crate::logs::Expiries)).
 

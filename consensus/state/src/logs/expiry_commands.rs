@@ -1,13 +1,18 @@
-//! Removes expired producers, idle ones of crowded logs, and idempotency keys, after a wait.
+//! Decides when a leader proposes to remove expired producers, idle producers of logs with too many
+//! producers, and idempotency keys (by which a log recognises a repeated HTTP request).
 //!
-//! The log's time may jump, by weeks if the clock of a new leader is wrong. Then every producer
-//! seems to be silent for long, even one that is about to retry a batch. If that producer were
-//! removed, its batch would be appended twice. So a leader waits for an hour of a clock that cannot
-//! jump ([`Expiries`]). It then removes only producers that were already due when the wait began,
-//! and that have not appended since. A crowded log needs its space sooner, so it waits for ten minutes.
+//! Producers expire by the time of their log, which is the append time of its newest batch. That time may
+//! jump, by weeks if the clock of a new leader is wrong. Then every producer seems to be idle for long, even
+//! a producer that is about to retry a batch. If that producer were removed, its batch would be appended
+//! twice.
 //!
-//! For idempotency keys, each replica notes how far it has applied. Ten minutes later, the leader removes the keys that no
-//! later entry has used. So a change of the leader does not prolong the wait, but a restart does.
+//! So a leader first waits for an hour, by a clock that cannot jump ([`Expiries`]). It then removes only
+//! producers that were already due when the wait began, and that have not appended since. A log with too many
+//! producers needs its space sooner, so there the leader waits for ten minutes.
+//!
+//! For idempotency keys, each replica notes how far it has applied. Ten minutes later, the leader removes the
+//! keys that no later entry has used. So a change of the leader does not prolong this wait, but a restart
+//! does.
 //!
 //! Not here: which producers have expired (`super::expiry`) or are evicted (`super::producers`).
 

@@ -1,16 +1,21 @@
-//! Limits the idempotent producers in all logs of a raft group, so that its checkpoint can always be written.
+//! Limits the idempotent producers in all logs of a raft group.
 //!
-//! The rules are those of one log ([`super::producers`]). A crowded group has idle producers evicted, and a principal at
-//! its share gets no further one. A producer counts once for each log to which it has written.
+//! One checkpoint stores the producers of all logs, and its size is limited. A limit for each log is not
+//! enough to ensure that the checkpoint can be written.
 //!
-//! The counts follow from the tables of the logs, so no checkpoint stores them.
+//! So the whole raft group has a limit too, with the same rules as one log ([`super::producers`]). Above a
+//! quarter of the limit, its logs evict idle producers. Each *principal* (the user or certificate that sends
+//! the batches) may use three quarters of the places that the other principals leave. Beyond that share, its
+//! new producers are refused. A producer counts once for each log to which it has written.
+//!
+//! The counts follow from the producer tables of the logs, so no checkpoint stores them.
 
 use std::collections::BTreeMap;
 
 use crate::command::Owner;
 use crate::machine::table_sizes::{TableSizes, share};
 
-/// The number of producers with an owner in all logs of a group.
+/// The number of producers with an owner in all logs of a raft group.
 #[derive(Debug, Default)]
 pub(crate) struct GroupProducers {
     /// Only owners with a producer.
@@ -39,11 +44,20 @@ impl GroupProducers {
         if before == after {
             return;
         }
+        debug_assert!(
+            before <= self.count_of(owner),
+            "the raft group counts the producers of each of its logs"
+        );
         self.count = self.count + after - before;
         match self.count_of(owner) + after - before {
             0 => self.owners.remove(&owner),
             count => self.owners.insert(owner, count),
         };
+    }
+
+    /// The number of producers of all owners.
+    pub(crate) const fn count(&self) -> usize {
+        self.count
     }
 
     fn count_of(&self, owner: Owner) -> usize {

@@ -1,15 +1,24 @@
 //! Idempotency keys: a log appends the batch of a repeated request only once.
 //!
-//! 1. The first entry with a key binds it to the hash of its request, and to a number of partitions.
-//! 2. The entry that appends the batch also notes its offsets. So no replica ever has one without the other.
+//! An HTTP client that gets no answer sends its request again. It has no producer id and no sequence numbers,
+//! so it names the request by a key.
+//!
+//! 1. The first entry with a key binds the key to the hash of its request. It also stores the number of
+//!    partitions, so that a retry sends each record to the same partition, even if the channel has grown.
+//! 2. The entry that appends the batch also stores its offsets with the key. So no replica ever has the batch
+//!    without the key.
 //! 3. A later entry with the key gets these offsets, or a refusal if its request differs.
-//! 4. Only [`Command::ExpireKeys`](crate::command::Command::ExpireKeys) removes keys of an open log. A principal at its
-//!    share of the table gets no further one.
+//! 4. Only [`Command::ExpireKeys`](crate::command::Command::ExpireKeys) removes keys of an open log, or a
+//!    recovery that has lost their records. A full table evicts nothing. Instead, each *principal* (user or
+//!    certificate) may use three quarters of the places that the others leave, and its further keys are
+//!    refused.
 //!
-//! A key belongs to one principal and one log. It is deleted with that log, and a split moves it. Its age is the index
-//! of its last entry, which the child of a split continues.
+//! A key belongs to one principal and one log. It is deleted with that log, and moves with the log to another
+//! raft group (a *split*). The age of a key is the raft index of its last entry. That stays valid after a
+//! split, because the new raft group continues the raft indexes.
 //!
-//! Not here: when keys expire ([`Expiries`](crate::logs::Expiries)), and requests for several logs (`tidelog-broker`).
+//! Not here: when keys expire ([`Expiries`](crate::logs::Expiries)), and requests for several logs
+//! (`tidelog-broker`).
 
 use std::collections::BTreeMap;
 
@@ -28,8 +37,9 @@ use crate::machine::error::ApplyError;
 use crate::machine::table_sizes::{TableSizes, share};
 use crate::outcome::{Outcome, Refusal};
 
+/// An idempotency key, with the log and the principal to which it belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Name {
+struct ScopedKey {
     log: LogId,
     owner: Owner,
     id: [u8; 16],
@@ -37,17 +47,17 @@ struct Name {
 
 /// What a log knows of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Known {
+struct KeyBinding {
     content: u64,
     partitions: u32,
     /// The last entry of its request.
     used: RaftIndex,
     /// `None` while the key is only reserved.
-    stored: Option<Stored>,
+    stored: Option<StoredOffsets>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stored {
+struct StoredOffsets {
     base_offset: Offset,
     last_offset: Offset,
     chain: Chain,
@@ -55,20 +65,25 @@ struct Stored {
 }
 
 encode_struct! {
-    Name { log, owner, id }
-    Known { content, partitions, used, stored }
-    Stored { base_offset, last_offset, chain, append_time }
+    ScopedKey { log, owner, id }
+    KeyBinding { content, partitions, used, stored }
+    StoredOffsets { base_offset, last_offset, chain, append_time }
 }
 
 /// The keys of all logs of a raft group. A clone copies none of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct IdempotencyKeys {
-    all: PersistentMap<Name, Known>,
+    all: PersistentMap<ScopedKey, KeyBinding>,
     /// The number of keys of each owner that has any.
     counts: BTreeMap<Owner, usize>,
 }
 
 impl IdempotencyKeys {
+    /// The number of keys.
+    pub(crate) fn count(&self) -> usize {
+        self.all.size()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
@@ -90,30 +105,44 @@ impl IdempotencyKeys {
         });
     }
 
-    fn remove(&mut self, is_removed: &dyn Fn(&Name, &Known) -> bool) {
+    fn remove(&mut self, is_removed: &dyn Fn(&ScopedKey, &KeyBinding) -> bool) {
         let removed = self.all.iter().filter(|(name, known)| is_removed(name, known));
-        let names: Vec<Name> = removed.map(|(name, _)| *name).collect();
+        let names: Vec<ScopedKey> = removed.map(|(name, _)| *name).collect();
         for name in names {
             self.all.remove_mut(&name);
             self.counts.entry(name.owner).and_modify(|count| *count -= 1);
         }
         self.counts.retain(|_, count| *count > 0);
+        debug_assert_eq!(
+            self.counts.values().sum::<usize>(),
+            self.all.size(),
+            "each key counts for one owner"
+        );
     }
 
     /// What the table should know of `key` after the entry `used`. Changes nothing.
-    fn check(&self, name: &Name, key: IdempotencyKey, used: RaftIndex) -> Result<Known, Refusal> {
+    fn check(&self, name: &ScopedKey, key: IdempotencyKey, used: RaftIndex) -> Result<KeyBinding, Refusal> {
         let own = self.counts.get(&name.owner).copied().unwrap_or(0);
         match self.all.get(name) {
-            Some(known) if known.content == key.content => Ok(Known { used, ..*known }),
+            Some(known) if known.content == key.content => Ok(KeyBinding { used, ..*known }),
             Some(known) => Err(Refusal::KeyReused { content: known.content }),
             None if own >= share(TableSizes::current().keys_max, self.all.size() - own) => {
                 Err(Refusal::TooManyKeys { kept: wide(own) })
             }
-            None => Ok(Known { content: key.content, partitions: key.partitions, used, stored: None }),
+            None => Ok(KeyBinding { content: key.content, partitions: key.partitions, used, stored: None }),
         }
     }
 
-    fn insert(&mut self, name: Name, known: Known) {
+    fn insert(&mut self, name: ScopedKey, known: KeyBinding) {
+        debug_assert!(
+            self.all.get(&name).is_none_or(|old| old.content == known.content),
+            "a key stays bound to its first request"
+        );
+        debug_assert!(
+            self.all.get(&name).and_then(|old| old.stored).is_none_or(|old| known.stored == Some(old)),
+            "the batch of a key is stored once"
+        );
+
         let before = self.all.size();
         self.all.insert_mut(name, known);
         *self.counts.entry(name.owner).or_default() += self.all.size() - before;
@@ -148,7 +177,7 @@ impl DataMachine {
             return self.not_open(log);
         }
 
-        let name = Name { log, owner, id: key.id };
+        let name = ScopedKey { log, owner, id: key.id };
         self.keys.check(&name, key, at.index).map_or_else(Outcome::Refused, |known| {
             self.keys.insert(name, known);
             Outcome::KeyReserved { partitions: known.partitions }
@@ -171,25 +200,25 @@ impl DataMachine {
             return Ok(self.not_open(log));
         }
 
-        let name = Name { log, owner, id: key.id };
+        let name = ScopedKey { log, owner, id: key.id };
         let known = match self.keys.check(&name, key, append.at.index) {
             Ok(known) if known.partitions == key.partitions => known,
-            Ok(Known { partitions, .. }) => {
+            Ok(KeyBinding { partitions, .. }) => {
                 return Ok(Outcome::Refused(Refusal::OtherPartitions { partitions }));
             }
             Err(refusal) => return Ok(Outcome::Refused(refusal)),
         };
 
         let outcome = match known.stored {
-            Some(Stored { base_offset, last_offset, chain, append_time }) => {
+            Some(StoredOffsets { base_offset, last_offset, chain, append_time }) => {
                 Outcome::Appended { base_offset, last_offset, chain, append_time, duplicate: true }
             }
             None => self.append(log, None, expected_end, append)?,
         };
 
         if let Outcome::Appended { base_offset, last_offset, chain, append_time, .. } = outcome {
-            let stored = Some(Stored { base_offset, last_offset, chain, append_time });
-            self.keys.insert(name, Known { stored, ..known });
+            let stored = Some(StoredOffsets { base_offset, last_offset, chain, append_time });
+            self.keys.insert(name, KeyBinding { stored, ..known });
         }
         Ok(outcome)
     }

@@ -1,19 +1,23 @@
-//! The marks of a log: its replicated positions besides its start and end.
+//! The *marks* of a log: its replicated state besides records, producers and transactions. These are its
+//! cursors, its start in the archive, its compaction goal, its state as a copy, and its encryption key.
 //!
-//! They are one value, which a checkpoint stores by log, and which is deleted with the log. So a new mark is
-//! one more field here.
+//! Checkpoints must store each mark, a move of the log to another raft group must carry it, and a deletion
+//! must remove it. So all marks of a log are one value, and a new mark is only one more field here.
 //!
-//! **Cursors** are marks with names. A purge does not move them: if the log start is above a cursor, readers
-//! get the log start. The name's next generation gets only their names, at the first offset of the new log.
+//! **Cursors** are named positions of readers. Removing records does not move a cursor: if the log start is
+//! above it, readers get the log start. If the channel is deleted and created again, the new log gets only
+//! the names of the cursors, at its first offset.
 //!
-//! **Why cursors are not stored as the offsets of a consumer group.** Those need no hand-over when a channel is
-//! created again, because the old offset stays in its raft group and the reader translates it. That works for
-//! readers that come by name, to the one group that has the name. Cursors are listed by log:
-//! - In the raft group of its name, a cursor could not be compared with the log end, and a list would need an
-//!   answer from every group.
-//! - In the raft group of its log, the old offset would be out of reach, because the next generation may be on
-//!   another group. So the hand-over would stay. The shared store would also need an index by log, and exceptions
-//!   from expiry, claims and limits. That is more code than the one field here.
+//! **Why cursors are not stored like the offsets of a consumer group.** Such offsets need no hand-over when a
+//! channel is created again: the old offset stays in its raft group, and the reader translates it. That works
+//! because the reader comes with a name, and only one raft group has that name. But clients list cursors by
+//! log. A store shared with consumer groups could be in two places, and neither would help:
+//! - In a raft group chosen by the cursor's name, a cursor could not be compared with the log end. A list
+//!   would need an answer from every raft group.
+//! - In the raft group of its log, the old offset would be out of reach, because the next channel of that
+//!   name may be on another raft group. So the hand-over would stay. The common store would also need an
+//!   index by log, and exceptions from the rules for placing, expiring and limiting consumer groups. That is
+//!   more code than the one field here.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +29,11 @@ use tidelog_wire::ids::Offset;
 use crate::command::items;
 use crate::keys::KeyMark;
 use crate::mirrors::MirrorMarks;
-use crate::shared::Shared;
+use crate::shared::SharedState;
 
 /// Maximum number of cursors in one log.
 pub const CURSORS_PER_LOG_MAX: u32 = 1024;
-/// Maximum number of cursors in one group.
+/// Maximum number of cursors in one raft group.
 pub const CURSORS_PER_GROUP_MAX: u32 = 65_536;
 
 /// The marks of one log.
@@ -69,7 +73,7 @@ impl Field for Marks {
 }
 
 /// The marks of an open log.
-pub type SharedMarks = Shared<Marks>;
+pub type SharedMarks = SharedState<Marks>;
 
 impl SharedMarks {
     /// The oldest offset that can be read, from the log's `reader` or from the archive.

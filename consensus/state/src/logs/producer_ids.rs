@@ -1,9 +1,13 @@
-//! Producer ids. A Kafka producer keeps its id and its sequence numbers as long as it runs, also if
-//! the channel or the whole cluster is created again.
+//! Assigns producer ids.
 //!
-//! An id has two parts: its **range**, a multiple of [`JUMP`], and a counter within the range. A
-//! cluster takes its first range from its origin, so two clusters have the same one with a
-//! probability of 2^-32. An unsafe recovery moves on to the next range.
+//! A Kafka producer keeps its id and its sequence numbers as long as it runs, even if the channel or the
+//! whole cluster is created again. If a new producer got the same id, a log could take its batches for
+//! retries.
+//!
+//! So an id has two parts: its **range**, a multiple of [`JUMP`], and a counter within the range. A cluster
+//! derives its first range from its origin, the random id of its first data directory. Two clusters have the
+//! same range with a probability of 2^-32. A recovery that has lost raft entries (an *unsafe recovery*) moves
+//! on to the next range, because these entries may have assigned ids.
 
 use tidelog_wire::ids::{Generation, Incarnation, ProducerId};
 use xxhash_rust::xxh3::xxh3_64;

@@ -1,25 +1,35 @@
-//! The idempotent producers of one log: whose they are, and when the log may forget one.
+//! The idempotent producers of one log: who owns them, and when the log may forget a producer.
 //!
-//! **Each principal has its own producers.** Producer ids are easy to guess, and every reader sees them. So a batch is
-//! compared only with earlier ones of its [`Owner`]. The same id of another principal is another producer, whichever
-//! writes first and with whatever epoch.
+//! A log recognises a retry by the producer id and the sequence numbers of the batch, as in
+//! [KIP-98](https://cwiki.apache.org/confluence/display/KAFKA/KIP-98+-+Exactly+Once+Delivery+and+Transactional+Messaging).
+//! That fails if another client uses the same id, or if the log forgets a producer that still retries.
 //!
-//! **Some producers have no known owner:** those of apply version 1, and those that a recovery has found in frames. A
-//! principal that continues one gets a copy. The original stays, because the true owner may come later. A batch from a frame
-//! may be that of another principal. So only a batch with the same records counts as its retry.
+//! **Each principal has its own producers.** A *principal* is the user or certificate that sends a batch.
+//! Producer ids are easy to guess, and every reader sees them. So a batch is compared only with earlier
+//! batches of the same principal, the [`Owner`] of the producer. The same id of another principal is another
+//! producer, whichever principal writes first and with whatever epoch.
 //!
-//! **A mirror copies producers in the same way, but only to recognise a retry.** The source may have taken later batches. So after a
-//! gap in its sequence, such a producer counts as forgotten, and may resume.
+//! **Some producers have no known owner:** producers from entries of release 0.1 (apply version 1), and
+//! producers that a recovery has found in segments, which name no owner. A principal that continues such a
+//! producer gets a copy of its state. The original stays, because the true owner may come later. A batch from
+//! a segment may belong to another principal, so only a batch with the same records counts as its retry.
 //!
-//! **An append evicts no producer that may retry.**
-//! 1. A log with more than [`TableSizes::producers_kept`] producers is crowded. Its leader notes the log end, waits, and
-//!    then has producers evicted that have not appended since. No wall clock is involved.
-//! 2. Until then the table grows. A principal at its share of [`TableSizes::producers_max`] gets no further producer.
-//! 3. A batch of a finished transaction is never a duplicate. So a principal with many transactional producers replaces
-//!    the oldest of them at once.
+//! **Batches that a mirror copies from another cluster also give producers without an owner.** The log uses
+//! them only to recognise a retry. The other cluster may have taken later batches. So if a copied producer
+//! skips sequence numbers, it counts as forgotten, and may continue at any sequence number.
 //!
-//! Not here: sequences and epochs ([`ProducerTable`]), the limit of a raft group ([`GroupProducers`]),
-//! and the wait ([`Expiries`](crate::logs::Expiries)).
+//! **An append evicts no owned producer that may retry.** Only the table of producers without an owner drops
+//! its oldest producer when it is full.
+//! 1. A log with more than [`TableSizes::producers_kept`] producers is *crowded*. Its leader notes the log
+//!    end and waits. It then proposes to evict producers that have not appended since. No wall clock is
+//!    involved.
+//! 2. Until then the table grows. A principal may use three quarters of what the others leave of
+//!    [`TableSizes::producers_max`]. Its further producers are refused.
+//! 3. A batch of a finished transaction is never a duplicate. So a principal with many transactional
+//!    producers replaces the oldest of them at once.
+//!
+//! Not here: sequences and epochs ([`ProducerTable`]), the limit of a raft group ([`GroupProducers`]), and
+//! the wait ([`Expiries`](crate::logs::Expiries)).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,7 +37,7 @@ use std::iter::once;
 use std::sync::Arc;
 
 use tidelog_engine::replica::{
-    BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, RecordedBatch, SequenceCheck, StoredAt,
+    BATCHES_KEPT, BatchLocation, PRODUCERS_MAX, ProducerStamp, ProducerTable, RecordedBatch, SequenceCheck,
 };
 use tidelog_engine::seeded;
 use tidelog_wire::batch::Batch;
@@ -40,16 +50,16 @@ use super::retry_hashes::records_hash;
 use crate::cluster::JUMP;
 use crate::command::Owner;
 use crate::machine::table_sizes::{OWNED_PRODUCERS_MAX, TableSizes, share};
-use crate::shared::Shared;
+use crate::shared::SharedState;
 
 /// The producers of one principal. Each is in the table for the kind of its last batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct OfOwner {
+struct ProducersOfOwner {
     plain: ProducerTable,
     transactional: ProducerTable,
 }
 
-impl OfOwner {
+impl ProducersOfOwner {
     const fn tables(&self) -> [&ProducerTable; 2] {
         [&self.plain, &self.transactional]
     }
@@ -67,7 +77,7 @@ impl OfOwner {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnedProducers {
     /// Only owners with a producer.
-    owners: BTreeMap<Owner, OfOwner>,
+    owners: BTreeMap<Owner, ProducersOfOwner>,
     /// The sum over all owners.
     count: usize,
     /// For each producer, its last batches that a recovery has found in frames, or a mirror has copied: the hash of the
@@ -76,6 +86,11 @@ pub(crate) struct OwnedProducers {
 }
 
 impl OwnedProducers {
+    /// The number of producers of all owners.
+    pub(crate) const fn count(&self) -> usize {
+        self.count
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.count == 0 && self.salvaged.is_empty()
     }
@@ -131,8 +146,9 @@ impl Producers {
         if is_later && is_copied { SequenceCheck::Unknown } else { verdict }
     }
 
-    /// Records a copy that has records. A new producer replaces the oldest ones, so that the log has at most `kept`.
-    pub(crate) fn record_copy(&mut self, batch: &Batch, stored: StoredAt, kept: usize) {
+    /// Records the producer of a batch that a mirror has copied. A new producer replaces the oldest producers
+    /// without an owner, so that the log has at most `kept` of them.
+    pub(crate) fn record_copy(&mut self, batch: &Batch, stored: BatchLocation, kept: usize) {
         let header = batch.header();
         let id = ProducerId(header.producer_id);
         let epoch = header.producer_epoch;
@@ -143,7 +159,8 @@ impl Producers {
             return;
         }
 
-        // On the way back, the log has older batches of the same producer, which would hide this one.
+        // If the mirror copies back to the original cluster, the log has older batches of the same producer.
+        // They would hide this batch.
         while let Some(owner) =
             self.owned.owners.iter().find_map(|(owner, own)| own.table_of(id).map(|_| *owner))
         {
@@ -176,7 +193,7 @@ impl Producers {
     }
 
     fn tables(&self) -> impl Iterator<Item = &ProducerTable> {
-        once(&self.unowned).chain(self.owned.owners.values().flat_map(OfOwner::tables))
+        once(&self.unowned).chain(self.owned.owners.values().flat_map(ProducersOfOwner::tables))
     }
 
     /// Whether any principal has a producer with this id.
@@ -196,7 +213,7 @@ impl Producers {
     }
 
     pub(super) fn count_of(&self, owner: Owner) -> usize {
-        self.owned.owners.get(&owner).map_or(0, OfOwner::count)
+        self.owned.owners.get(&owner).map_or(0, ProducersOfOwner::count)
     }
 
     /// The number of producers of each owner.
@@ -225,7 +242,7 @@ impl Producers {
             return None;
         }
 
-        let count = own.map_or(0, OfOwner::count);
+        let count = own.map_or(0, ProducersOfOwner::count);
         let is_full = count + pending >= share(TableSizes::current().producers_max, self.owned.count - count);
         if is_full { Some(count) } else { group.at_share(owner, pending) }
     }
@@ -241,11 +258,11 @@ impl Producers {
         owner: Option<Owner>,
         is_transactional: bool,
         stamp: &ProducerStamp,
-        stored: StoredAt,
+        stored: BatchLocation,
         is_open: impl Fn(ProducerId) -> bool,
     ) {
         let Some(owner) = owner else { return self.unowned.record_keeping(stamp, stored, is_open) };
-        let OfOwner { plain, transactional } = self.owned.owners.entry(owner).or_default();
+        let ProducersOfOwner { plain, transactional } = self.owned.owners.entry(owner).or_default();
         let (table, other) = if is_transactional { (transactional, plain) } else { (plain, transactional) };
         if table.contains(stamp.id) {
             return table.add(stamp, stored);
@@ -258,6 +275,10 @@ impl Producers {
         table.add(stamp, stored);
         self.owned.count += usize::from(!other.remove(stamp.id));
         if let Some(replaced) = replaced {
+            debug_assert!(
+                self.is_transactional(owner, replaced),
+                "an append evicts no producer that may retry"
+            );
             self.forget(Some(owner), replaced);
         }
     }
@@ -270,11 +291,12 @@ impl Producers {
     /// Removes the producers whose last batch was appended before `before`, unless their transaction `is_open`.
     pub(super) fn expire(&mut self, before: TimestampMs, is_open: impl Fn(ProducerId) -> bool) {
         for (owner, producers) in self.by_owner() {
-            let is_expired = |(id, _, last): &Last| last.append_time < before && !is_open(*id);
+            let is_expired = |(id, _, last): &LastBatch| last.append_time < before && !is_open(*id);
             for (id, ..) in producers.into_iter().filter(is_expired) {
                 self.forget(owner, id);
             }
         }
+        self.assert_consistent();
     }
 
     /// Whether the log should evict idle producers, because it has more than `kept`.
@@ -301,10 +323,20 @@ impl Producers {
         {
             self.forget(owner, id);
         }
+        self.assert_consistent();
+    }
+
+    /// Checks the count of the owned producers, in builds with debug assertions.
+    fn assert_consistent(&self) {
+        debug_assert_eq!(
+            self.counts().map(|(_, count)| count).sum::<usize>(),
+            self.owned.count,
+            "each producer with an owner is counted once"
+        );
     }
 
     /// The producers of each owner that has any.
-    fn by_owner(&self) -> Vec<(Option<Owner>, Vec<Last>)> {
+    fn by_owner(&self) -> Vec<(Option<Owner>, Vec<LastBatch>)> {
         let unowned = (!self.unowned.is_empty()).then(|| (None, self.unowned.last_batches().collect()));
         let owned = self.owned.owners.iter().map(|(owner, own)| {
             (Some(*owner), own.tables().into_iter().flat_map(ProducerTable::last_batches).collect())
@@ -312,7 +344,8 @@ impl Producers {
         owned.chain(unowned).collect()
     }
 
-    /// Removes a producer. If it is a copy, the original goes too: that is older, and would take its place.
+    /// Removes a producer. A producer without an owner and with the same id goes too, because its older state
+    /// would take the place of the removed state.
     fn forget(&mut self, owner: Option<Owner>, id: ProducerId) {
         self.unowned.forget(id);
         if let Some(owner) = owner
@@ -358,9 +391,9 @@ const fn is_retry(stored: u64, sent: u64) -> bool {
 }
 
 /// A producer with its epoch and its last batch.
-type Last = (ProducerId, i16, RecordedBatch);
+type LastBatch = (ProducerId, i16, RecordedBatch);
 
-impl Field for OfOwner {
+impl Field for ProducersOfOwner {
     fn write(&self, out: &mut FieldWriter) {
         self.plain.write_list(out, OWNED_PRODUCERS_MAX);
         self.transactional.write_list(out, OWNED_PRODUCERS_MAX);
@@ -378,11 +411,11 @@ impl Field for OwnedProducers {
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let owners: BTreeMap<Owner, OfOwner> = from.map(field, OWNED_PRODUCERS_MAX)?;
+        let owners: BTreeMap<Owner, ProducersOfOwner> = from.map(field, OWNED_PRODUCERS_MAX)?;
         let salvaged = Arc::new(from.map(field, OWNED_PRODUCERS_MAX + PRODUCERS_MAX)?);
-        Ok(Self { count: owners.values().map(OfOwner::count).sum(), owners, salvaged })
+        Ok(Self { count: owners.values().map(ProducersOfOwner::count).sum(), owners, salvaged })
     }
 }
 
 /// The producers of one log.
-pub(crate) type SharedProducers = Shared<Producers>;
+pub(crate) type SharedProducers = SharedState<Producers>;

@@ -1,11 +1,17 @@
 //! The hash by which apply tells the retry of a batch from another batch with the same sequence numbers.
 //!
-//! That of a plain batch covers its records. Each attempt of an encrypted batch has other bytes, and a plain hash would reveal
-//! short records. So the leader puts a keyed checksum of the records at the end of the salt. Entries and frames then have it,
-//! and apply needs no key.
+//! If apply confirmed other records as a duplicate, these records would be acknowledged and lost. Sequence
+//! numbers are no proof if the stored batch was copied from another cluster, was found by a recovery, or is
+//! the first batch of a transaction after an abort. In these cases apply compares a hash.
 //!
-//! If the first attempt was plain and its retry is encrypted, apply cannot compare them, and refuses the retry. The leader still
-//! has the records, and asks [`LogReaders::plain_attempt`].
+//! The hash of a plain (unencrypted) batch covers its records. That does not work for an encrypted batch:
+//! each attempt has other bytes, and a plain hash would reveal short records. So the leader puts a keyed
+//! checksum of the records at the end of the batch's encryption salt. Raft entries and segments then have
+//! this checksum, and apply needs no key.
+//!
+//! If the first attempt was plain and its retry is encrypted, apply cannot compare them, and refuses the
+//! retry. The leader still has the plain records, and asks [`LogReaders::plain_attempt`] whether they are a
+//! retry.
 
 use tidelog_engine::replica::{ProducerStamp, RecordedBatch, SequenceCheck};
 use tidelog_engine::seeded;

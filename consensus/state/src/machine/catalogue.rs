@@ -1,18 +1,22 @@
-//! The catalogue: the state of the meta group. It has the channels, the nodes, the groups with the
-//! intended placement of their replicas, and the id counters.
+//! The *catalogue*: the metadata of the cluster. It is the state of the *meta group*, raft group 0.
 //!
-//! The catalogue is a pure state machine: [`Catalogue::apply`] takes a command and returns an
-//! outcome that depends only on its own state. Readers share it as an immutable value behind an
-//! `Arc`. A change copies the catalogue, but the copy shares all channels and claims that stay the same:
-//! they are in persistent maps. So the cost of a change does not depend on their number.
+//! All nodes must agree on which channels, nodes and raft groups exist, and on where the replicas should be.
+//! The catalogue stores these facts, and the counters from which new ids come.
 //!
-//! The catalogue has the *intent*. The groups carry it out, and their leaders report back. The
-//! catalogue tracks the missing reports, so the remaining work is known without a look at finished
-//! work.
+//! No entry can change two raft groups. So the catalogue stores only the *intent*, for example that a channel
+//! should exist. The raft groups with the logs carry the intent out, and their leaders report back. The
+//! catalogue lists the missing reports, so a leader finds the remaining work without a look at finished work.
 //!
-//! This file has the fields, and passes each command to its feature. Its effect is in the folder of that feature.
+//! The catalogue is a pure state machine: the outcome of [`Catalogue::apply`] depends only on the command and
+//! on the catalogue. Readers share the catalogue as an immutable value behind an `Arc`. A change copies it,
+//! but channels and claims (which say where each consumer group is stored) are in persistent maps, so the
+//! copy shares all unchanged items. The cost of the copy therefore does not depend on the number of channels
+//! or claims.
 //!
-//! Not here: carrying out the intent ([`crate::channels::reconcile()`]), and choosing it (`tidelog_node::placement`).
+//! This file has the fields, and passes each command to the folder of its feature.
+//!
+//! Not here: carrying out the intent ([`crate::channels::reconcile()`]), and choosing it
+//! (`tidelog_node::placement`).
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -37,8 +41,10 @@ use crate::channels::{Channel, EndedGeneration, RecentEnds};
 use crate::cluster::events::{self, FailedDrill};
 use crate::cluster::scheduled_backups::ScheduledBackups;
 use crate::cluster::settings::ClusterSettings;
-use crate::cluster::{BalanceState, GroupPlacement, Node, NodeState, Replica, Replication, UNBOUND, Want};
-use crate::command::{Audited, MetaCommand};
+use crate::cluster::{
+    BalanceState, GroupPlacement, Node, NodeState, Replica, Replication, UNBOUND, WantedRole,
+};
+use crate::command::{AuditedCommand, MetaCommand};
 use crate::groups::Claim;
 use crate::keys::Keys;
 use crate::mirrors::Mirrors;
@@ -119,7 +125,7 @@ impl Catalogue {
     pub fn genesis(data_groups: &[GroupId], nodes: &[NodeId]) -> Self {
         let nodes: BTreeSet<NodeId> = nodes.iter().copied().collect();
         let genesis = genesis_members(nodes.iter().copied());
-        let replica = |node| Replica { node, incarnation: UNBOUND, want: Want::Voter };
+        let replica = |node| Replica { node, incarnation: UNBOUND, want: WantedRole::Voter };
         let placement = GroupPlacement {
             replication: Replication::Auto,
             replicas: genesis.iter().map(|(id, node)| (*id, replica(*node))).collect(),
@@ -175,12 +181,31 @@ impl Catalogue {
         }
     }
 
-    /// Applies `command`, or refuses it and changes nothing.
+    /// Applies `command`, or refuses it.
+    ///
+    /// A refused command has no effect, with one exception. If the replica ids run out (at `u64::MAX`) in the
+    /// middle of a join or of the creation of a raft group, the earlier steps of that command stay. All
+    /// replicas still get the same state.
+    ///
+    /// After every command, also a refused one, splits and deletions stop waiting for raft groups that have
+    /// no replica left.
     pub fn apply(&mut self, command: MetaCommand) -> Outcome {
         let outcome = self.try_apply(command).unwrap_or_else(Outcome::Refused);
         self.drop_abandoned_splits();
         self.skip_abandoned_groups();
+        self.assert_consistent();
         outcome
+    }
+
+    /// Checks the sizes of the derived collections, in builds with debug assertions.
+    fn assert_consistent(&self) {
+        debug_assert_eq!(self.names.size(), self.channels.size(), "each channel has a name of its own");
+        debug_assert_eq!(self.uuids.size(), self.channels.size(), "each channel has a UUID of its own");
+        debug_assert_eq!(self.load.len() + 1, self.groups.len(), "the logs of each data group are counted");
+        debug_assert!(
+            self.last_generations.size() <= self.ended.size(),
+            "only stored generations are listed by name"
+        );
     }
 
     fn try_apply(&mut self, command: MetaCommand) -> Result<Outcome, Refusal> {
@@ -236,7 +261,7 @@ impl Catalogue {
             MetaCommand::UseArchive { url } => Ok(self.use_archive(url)),
             MetaCommand::Record { sender, first, notes } => self.record(sender, first, notes),
             MetaCommand::AcknowledgeLoss { number } => Ok(self.acknowledge_loss(number)),
-            MetaCommand::Audited(Audited { cause, command }) => {
+            MetaCommand::Audited(AuditedCommand { cause, command }) => {
                 let before = self.clone();
                 let outcome = self.try_apply(MetaCommand::clone(&command))?;
                 self.audit(&before, &command, &outcome, cause);

@@ -1,18 +1,20 @@
-//! The state machine of a data group: its logs, their producers, and the closed generations.
+//! The state machine of a *data group*, a raft group that stores partition logs. It has these logs, their
+//! producers, and the list of deleted channels whose logs it has closed.
 //!
-//! An outcome depends only on the machine's own logs and state:
-//! - An append needs an open log. The producer table detects retries. A new batch gets the next
-//!   offsets, a leader epoch (`epoch_base` plus the entry's term), and an append time that never
-//!   decreases within the log. Its frame is written without a sync: until the next checkpoint, the
-//!   raft log is the durable copy.
+//! All replicas of a log must store the same bytes at the same offsets. So an outcome depends only on the
+//! entry and on this machine:
+//! - An append needs an open log. The producer table detects retries. A new batch gets the next offsets, a
+//!   leader epoch (`epoch_base` plus the entry's term), and an append time that never decreases within the
+//!   log. The batch is written to its segment without a sync: until the next checkpoint, the raft log is the
+//!   durable copy.
 //! - A cursor is a named position in a log. It is deleted with the log.
 //! - The offsets of a consumer group may be of any log in the cluster ([`crate::groups`]).
-//! - A closed log leaves its end offset and the names of its cursors. The name's next generation
-//!   continues there, on this group or on another one.
+//! - A closed log leaves its end offset and the names of its cursors. If a channel of the same name is
+//!   created later, its log continues there, on this raft group or on another.
 //! - Opening, closing, trimming, expiring producers and setting cursors are idempotent.
 //!
-//! After a restart, the entries after the checkpoint are applied again. The engine finds their
-//! frames in the files, compares them, and writes only the missing ones: same entries, same bytes.
+//! After a restart, the entries after the checkpoint are applied again. The storage engine finds their
+//! batches in the segments, compares them, and writes only the missing batches.
 //!
 //! This file opens and closes logs, and passes every other command to its feature: [`crate::logs`],
 //! [`crate::groups`], [`crate::transactions`], [`crate::mirrors`] or [`crate::queues`].
@@ -25,7 +27,7 @@ use std::sync::Arc;
 
 use crate::channels::{CURSORS_CONTINUED_MAX, Ends, LogEnd, RecentEnds};
 use crate::checkpoint::data::{DataState, LOGS_PER_GROUP_MAX};
-use crate::checkpoint::early_syncs::{EarlySync, Unsynced};
+use crate::checkpoint::early_syncs::{EarlySync, UnsyncedBytes};
 use crate::command::{Command, items};
 use crate::groups::{ConsumerCommand, ConsumerGroups};
 use crate::logs::{
@@ -34,7 +36,7 @@ use crate::logs::{
 };
 use crate::queues::{Queues, SharedQueues};
 use crate::splits::{FirstCheckpoint, Splits};
-use crate::transactions::{SharedTransactions, TransactionState};
+use crate::transactions::{SharedTransactions, TransactionCommand, TransactionState};
 use tidelog_consensus::invariants::{GroupInvariant, at_most};
 use tidelog_engine::log::{LogError, LogWriter, SyncJob};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, LogState, LogToOpen};
@@ -84,7 +86,7 @@ pub(crate) struct DataMachine {
     ends: RecentEnds<Generation>,
     /// Logs that were closed after the last checkpoint was taken. That checkpoint still names them.
     leaving: BTreeSet<LogId>,
-    /// The consumer groups whose offsets this group stores.
+    /// The consumer groups whose offsets this raft group stores.
     pub(crate) consumers: ConsumerGroups,
     pub(crate) transactions: SharedTransactions,
     pub(crate) queues: SharedQueues,
@@ -111,7 +113,7 @@ pub(crate) struct OpenedLog {
     pub(crate) marks: SharedMarks,
     /// Append time of the last batch. It never decreases.
     pub(crate) append_time: TimestampMs,
-    pub(crate) unsynced: Unsynced,
+    pub(crate) unsynced: UnsyncedBytes,
 }
 
 impl DataMachine {
@@ -188,11 +190,23 @@ impl DataMachine {
         }
 
         if marks.is_empty() && in_logs.is_empty() && producers.is_empty() {
+            debug_assert!(machine.has_state(&state), "a restore loses nothing of its checkpoint");
             Ok(machine)
         } else {
             let problem = "of a log that is not open";
             Err(bad_state(MalformedField { field: "marks", problem }))
         }
+    }
+
+    /// Whether this machine has exactly the encoded `state` of a checkpoint. Only for assertions.
+    fn has_state(&self, state: &[u8]) -> bool {
+        DataState::decode(state).is_ok_and(|mut stored| {
+            // An unsafe recovery may store empty items, which `DataMachine::state` leaves out.
+            stored.marks.retain(|_, marks| *marks != Marks::default());
+            stored.in_logs.retain(|_, known| *known != LogTransactions::default());
+            stored.producers.retain(|_, owned| !owned.is_empty());
+            stored == self.state()
+        })
     }
 
     fn admit(
@@ -209,7 +223,7 @@ impl DataMachine {
         self.producers.add(producers.counts());
 
         let producers = SharedProducers::new(producers);
-        let unsynced = Unsynced::default();
+        let unsynced = UnsyncedBytes::default();
         self.readers.insert(log, writer.reader(), marks.clone(), producers.clone());
         let opened = OpenedLog { writer, producers, expiry, marks, append_time, unsynced };
         self.logs.insert(log, opened);
@@ -268,6 +282,11 @@ impl DataMachine {
     /// # Errors
     /// This replica cannot write. The entry was not applied, or only a part of its bundle.
     pub(super) fn apply(&mut self, at: EntryId, command: Command) -> Result<Outcome, ApplyError> {
+        debug_assert!(
+            self.bundle_outcomes.is_empty() || matches!(command, Command::Bundle { .. }),
+            "an interrupted bundle continues before any other entry"
+        );
+
         match command {
             Command::Append { log, append_time, batch } => {
                 self.append(log, None, None, Append { at, append_time, owner: None, batch })
@@ -318,7 +337,15 @@ impl DataMachine {
                     resumes,
                     Append { at, append_time, owner: Some(owner), batch },
                 ),
-            Command::Transactions(command) => self.apply_transactions(at, command),
+            Command::Transactions(command) => {
+                let is_finish = matches!(command, TransactionCommand::Finish(_));
+                let outcome = self.apply_transactions(at, command)?;
+                debug_assert!(
+                    !is_finish || outcome == Outcome::TransactionsChanged,
+                    "a participant never refuses a decision"
+                );
+                Ok(outcome)
+            }
             Command::Queues(command) => {
                 if let Some(refusal) = command.find_in_logs(|log| self.moved(log)) {
                     return Ok(Outcome::Refused(refusal));
@@ -328,7 +355,8 @@ impl DataMachine {
                 Ok(self.queues.change(|queues| queues.apply(at.index, command, end_of)))
             }
             Command::Consumers { command, .. } => Ok(self.consumers.apply(command)),
-            // `Machines` raises the apply version of every group itself, and has the members for a split.
+            // `Machines` raises the apply version of every raft group itself, and has the members for a
+            // split.
             Command::Meta(_) | Command::Split(_) | Command::RaiseApplyVersion { .. } => {
                 Ok(Outcome::Refused(Refusal::WrongGroup { group: self.group }))
             }
@@ -399,6 +427,12 @@ impl DataMachine {
 
     /// The logs for a checkpoint, and the syncs that must finish before it is written.
     pub(crate) fn checkpoint(&self) -> (Vec<LogCheckpoint>, Vec<(LogId, SyncJob)>) {
+        // The seeded defect must reach the disk, because it proves the enumeration of crash states.
+        debug_assert!(
+            self.logs.values().all(|opened| !opened.writer.has_buffer()) || seeded!(CheckpointOfBuffer),
+            "a checkpoint names only frames that are in files"
+        );
+
         let logs = self.logs.iter().map(|(log, opened)| LogCheckpoint {
             log: *log,
             config: opened.writer.config(),
@@ -459,9 +493,9 @@ impl Drop for DataMachine {
 
 // Opens and closes the logs of a data group.
 //
-// Both are idempotent, and a closed log never opens again. A closed log leaves its end offset and
-// the names of its cursors (`LogEnd`). The catalogue passes them to the name's next generation,
-// whose log may be on another group.
+// Both are idempotent, and a closed log never opens again. A closed log leaves its end offset and the names
+// of its cursors (`LogEnd`). The catalogue passes them to the name's next generation, whose log may be on
+// another raft group.
 impl DataMachine {
     pub(crate) fn open_logs(&mut self, logs: &[OpenLog]) -> Result<Outcome, ApplyError> {
         // A generation with open logs is not closed, however old it is. So it can get more partitions.
@@ -514,6 +548,7 @@ impl DataMachine {
             }
 
             self.closed.close(*generation, last_epoch);
+            debug_assert!(self.closed(*generation).is_some(), "no log of a closed generation can open again");
             // Without an entry, a log ended where it began: at offset 0.
             if ends.values().any(|end| *end != LogEnd::default()) {
                 self.ends.insert(*generation, ends);

@@ -1,5 +1,8 @@
-//! Errors that stop apply on this replica. They are not outcomes: they depend on this replica and
-//! not on the entry. The entry is still to be applied.
+//! Errors that stop apply on this replica, such as a full disk.
+//!
+//! The other replicas apply the same entry without the error. If this replica skipped the entry, its state
+//! would differ from theirs. So such an error is never an outcome: apply stops, and the entry is still to be
+//! applied.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -14,8 +17,9 @@ use tidelog_wire::ids::{GroupId, LogId, RaftIndex};
 
 use crate::command::EntryError;
 
-/// Apply of a group has stopped on this replica. It never skips the entry. It continues only after
-/// the replica is restarted, by the node itself or with the node.
+/// Apply of a group has stopped on this replica. It never skips the entry. After a
+/// [transient](ApplyError::is_transient) error, the caller passes the entry again. After any other error,
+/// apply continues only when the replica is restarted, by the node itself or with the node.
 #[derive(Debug, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ApplyError {
@@ -23,57 +27,57 @@ pub enum ApplyError {
     #[error(transparent)]
     Entry(#[from] EntryError),
     /// This node has no replica of the group.
-    #[error("E1260 group {group} has no replica on this node: report this as a bug")]
+    #[error("E1260 raft group {group} has no replica on this node: report this as a bug")]
     UnknownGroup { group: GroupId },
     /// The entries are out of order. None of them was applied.
     #[error(
-        "E1261 group {group}: apply received entry {found}, expected entry {expected}, and has stopped there: report \
+        "E1261 raft group {group}: apply received entry {found}, expected entry {expected}, and has stopped there: report \
          this as a bug; the node restarts the replica once"
     )]
     OutOfOrder { group: GroupId, expected: RaftIndex, found: RaftIndex },
     /// A batch could not be written.
     #[error(
-        "E1262 group {group}, log {log}: cannot write the batch of entry {index}: {source}; apply of the group has \
+        "E1262 raft group {group}, {log:#}: cannot write the batch of entry {index}: {source}; apply of the group has \
          stopped on this node and is retried automatically: if it fails again, check the disk for errors and free space"
     )]
     CannotWrite { group: GroupId, log: LogId, index: RaftIndex, source: AppendError },
     /// A log could not be opened, trimmed or closed.
     #[error(
-        "E1263 group {group}, log {log}: cannot {action}: {source}; apply of the group has stopped on this node and is \
+        "E1263 raft group {group}, {log:#}: cannot {action}: {source}; apply of the group has stopped on this node and is \
          retried automatically: check the disk"
     )]
     CannotChange { group: GroupId, log: LogId, action: &'static str, source: LogError },
     /// A log could not be synced, so there is no new checkpoint.
     #[error(
-        "E1270 group {group}, log {log}: {source}; no new checkpoint was written, the older ones are still valid: check \
+        "E1270 raft group {group}, {log:#}: {source}; no new checkpoint was written, the older ones are still valid: check \
          the disk, then restart the node"
     )]
     CannotSync { group: GroupId, log: LogId, source: SyncError },
     /// The group has no checkpoint on this node.
     #[error(
-        "E1264 group {group} has no checkpoint on this node, so its replica does not start: keep the data directory; \
+        "E1264 raft group {group} has no checkpoint on this node, so its replica does not start: keep the data directory; \
          the cluster creates a new replica here and copies the data from the other replicas"
     )]
     NoCheckpoint { group: GroupId },
     /// The checksum of the checkpoint is valid, but this release cannot use its state.
     #[error(
-        "E1265 group {group}: invalid state in the checkpoint at entry {}, term {}: {what}; the replica does not start: \
+        "E1265 raft group {group}: invalid state in the checkpoint at entry {}, term {}: {what}; the replica does not start: \
          run the release that wrote the checkpoint; if it is this one, keep the data directory and report a bug",
         applied.index, applied.term
     )]
     BadState { group: GroupId, applied: EntryId, what: MalformedField },
     /// A checkpoint or an entry needs an apply version that this release does not support.
     #[error(
-        "E1266 group {group}: the group uses apply version {found}, this release supports {known}; the replica has \
+        "E1266 raft group {group}: the group uses apply version {found}, this release supports {known}; the replica has \
          stopped: run a release that supports the version"
     )]
     UnknownApplyVersion { group: GroupId, found: u16, known: u16 },
     /// A checkpoint could not be loaded or written.
-    #[error("E1267 group {group}: {source}; no applied entry is lost, the raft log has all of them")]
+    #[error("E1267 raft group {group}: {source}; no applied entry is lost, the raft log has all of them")]
     Checkpoint { group: GroupId, source: CheckpointError },
     /// The batch of a committed entry is damaged, possibly only in this node's memory.
     #[error(
-        "E1269 group {group}, log {log}: the batch of entry {index} is damaged: {source}; apply of the group has stopped \
+        "E1269 raft group {group}, {log:#}: the batch of entry {index} is damaged: {source}; apply of the group has stopped \
          on this node and reads the entry again automatically: if it stops there every time, compare with the other nodes"
     )]
     DamagedBatch { group: GroupId, log: LogId, index: RaftIndex, source: BatchError },
@@ -82,14 +86,14 @@ pub enum ApplyError {
     Broken(#[from] BrokenGroup),
     /// Apply panicked. The state of the group in memory is dropped.
     #[error(
-        "E1272 group {group}: apply panicked, see the log lines above; the replica is halted and no entry is lost: report \
+        "E1272 raft group {group}: apply panicked, see the log lines above; the replica is halted and no entry is lost: report \
          this as a bug; the node restarts the replica once, and after that the cluster replaces it if the group works \
          without it; if all replicas are halted, run a release that corrects the bug"
     )]
     Panicked { group: GroupId },
     /// Apply of the group stopped before.
     #[error(
-        "E1268 group {group}: apply stopped before, after entry {at}: follow the earlier error of this group; apply is \
+        "E1268 raft group {group}: apply stopped before, after entry {at}: follow the earlier error of this group; apply is \
          retried automatically"
     )]
     Stopped { group: GroupId, at: RaftIndex },

@@ -1,9 +1,11 @@
-//! The readers and cursors of all open logs of a node, and its consumer groups, for the threads that
-//! serve clients.
+//! What the threads that serve clients can read of the applied state.
 //!
-//! Apply adds a reader when it opens a log and removes it when it closes the log. A reader that a
-//! thread already holds stays usable until it is dropped. The next lookup shows that the log is
-//! closed.
+//! Apply owns the state machines, and a fetch must not wait until apply has time for it. So apply publishes
+//! shared handles here: the reader, cursors and producers of each open log, and the consumer groups,
+//! transactions and queues of each data group (a raft group with logs).
+//!
+//! Apply adds a reader when it opens a log, and removes the reader when it closes the log. A reader that a
+//! thread already holds stays usable until it is dropped. The next lookup finds no reader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,31 +19,31 @@ use crate::keys::{KeyMark, LogKey};
 use crate::logs::{Producers, SharedMarks, SharedProducers};
 use crate::mirrors::{LogMode, MirrorMarks};
 use crate::queues::{Queues, SharedQueues};
-use crate::shared::Shared;
+use crate::shared::SharedState;
 use crate::splits::Splits;
 use crate::transactions::SharedTransactions;
 
 /// What readers know of an open log.
 #[derive(Clone, Debug)]
-struct Open {
+struct OpenLogView {
     reader: LogReader,
     marks: SharedMarks,
     producers: SharedProducers,
 }
 
 /// What readers know of a data group besides its logs.
-type OfGroup = (ConsumerGroups, SharedTransactions, SharedQueues);
+type DataGroupView = (ConsumerGroups, SharedTransactions, SharedQueues);
 
 /// The readers and cursors of all open logs. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct LogReaders {
-    by_log: Shared<BTreeMap<LogId, Open>>,
+    by_log: SharedState<BTreeMap<LogId, OpenLogView>>,
     /// The logs of `by_log` that have a compaction goal.
-    with_goal: Shared<BTreeSet<LogId>>,
+    with_goal: SharedState<BTreeSet<LogId>>,
     suspects: SuspectLogs,
-    by_group: Shared<BTreeMap<GroupId, OfGroup>>,
-    versions: Shared<BTreeMap<GroupId, u16>>,
-    splits: Shared<BTreeMap<GroupId, Arc<Splits>>>,
+    by_group: SharedState<BTreeMap<GroupId, DataGroupView>>,
+    versions: SharedState<BTreeMap<GroupId, u16>>,
+    splits: SharedState<BTreeMap<GroupId, Arc<Splits>>>,
 }
 
 impl LogReaders {
@@ -129,7 +131,7 @@ impl LogReaders {
     #[must_use]
     pub fn logs_in_transactions(&self) -> Vec<LogId> {
         let by_log = self.by_log.view();
-        let has_open = |open: &Open| open.reader.transactions(|known| !known.open().is_empty());
+        let has_open = |open: &OpenLogView| open.reader.transactions(|known| !known.open().is_empty());
         by_log.iter().filter(|(_, open)| has_open(open)).map(|(log, _)| *log).collect()
     }
 
@@ -153,7 +155,7 @@ impl LogReaders {
     }
 
     /// Shows the consumer groups, transactions and queues of `group` to all readers, or none of them.
-    pub(super) fn publish_group(&self, group: GroupId, shown: Option<OfGroup>) {
+    pub(super) fn publish_group(&self, group: GroupId, shown: Option<DataGroupView>) {
         let mut by_group = self.by_group.write();
         match shown {
             Some(shown) => drop(by_group.insert(group, shown)),
@@ -177,8 +179,8 @@ impl LogReaders {
         self.splits.view().get(&group).cloned()
     }
 
-    /// The group that has `log` after all splits that this node has applied, if `group` once had it. A catalogue may be older
-    /// than these splits.
+    /// The raft group that has `log` after all splits that this node has applied, if `group` once had it. A
+    /// catalogue may be older than these splits.
     #[must_use]
     pub fn after_splits(&self, group: GroupId, log: LogId) -> GroupId {
         let splits = self.splits.view();
@@ -186,8 +188,8 @@ impl LogReaders {
         std::iter::successors(Some(group), child).last().unwrap_or(group)
     }
 
-    /// Reads the queues of `group` for a question about `log`. `None` if the group has no replica here, or has given the
-    /// log away. So a missing queue was never stored.
+    /// Reads the queues of `group` for a question about `log`. `None` if the raft group has no replica here,
+    /// or has given the log away. So a missing queue was never stored.
     pub fn read_queues<T>(&self, group: GroupId, log: LogId, read: impl FnOnce(&Queues) -> T) -> Option<T> {
         let found = self.queues(group)?.read(read);
         (self.after_splits(group, log) == group).then_some(found)
@@ -199,7 +201,7 @@ impl LogReaders {
         }
     }
 
-    fn open(&self, log: LogId) -> Option<Open> {
+    fn open(&self, log: LogId) -> Option<OpenLogView> {
         self.by_log.view().get(&log).cloned()
     }
 
@@ -261,7 +263,7 @@ impl LogReaders {
             self.note_goal(log);
         }
 
-        let open = Open { reader, marks, producers };
+        let open = OpenLogView { reader, marks, producers };
         self.by_log.write().insert(log, open);
     }
 

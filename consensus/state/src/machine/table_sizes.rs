@@ -1,7 +1,10 @@
-//! The sizes at which the tables of producers and transactions are full.
+//! The sizes at which the tables of producers, idempotency keys and transactions are full.
 //!
-//! They decide outcomes, so all replicas must have the same ones, and a node has no setting for them. The simulator runs
-//! a whole cluster in one thread. It makes them tiny there, so that the tables fill.
+//! A full table refuses or evicts, so these sizes decide outcomes. Replicas with different sizes would
+//! diverge. That is why a node has no setting for them.
+//!
+//! Only tests and the simulator change the sizes. The simulator runs a whole cluster in one thread, and makes
+//! the sizes tiny on that thread, so that the tables fill.
 
 use std::cell::Cell;
 

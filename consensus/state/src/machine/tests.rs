@@ -15,7 +15,7 @@ use crate::logs::{self, LogCommand};
 use bytes::Bytes;
 use tidelog_engine::log::LogError;
 use tidelog_engine::storage::Position;
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence};
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, Offset, ProducerId, TimestampMs};
 use world::{DATA_GROUP, World, append, close, log, open, plain};
 
@@ -154,7 +154,7 @@ fn a_replica_that_cannot_write_stands_still() {
     world.apply(plain(1, 1, 1));
 
     let fault = Fault::next(Operation::Write, Failure::Io).on_path("logs");
-    world.disk.inject(Fault { lasting: Lasting::Always, ..fault });
+    world.disk.inject(Fault { lasting: Recurrence::Always, ..fault });
     let at = world.machines.applied(DATA_GROUP).unwrap();
     let applied = world.machines.apply(world.next_task(plain(1, 1, 2)));
     assert!(matches!(applied.stopped, Some(ApplyError::CannotWrite { .. })), "{:?}", applied.stopped);

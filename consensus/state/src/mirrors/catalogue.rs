@@ -1,7 +1,15 @@
-//! Mirrors in the catalogue: what each one copies, and which channels belong to it.
+//! Mirrors in the catalogue (the cluster's metadata): what each mirror copies, and which channels belong to
+//! it. A *mirror* keeps read-only copies of the topics of another cluster, its *source*.
 //!
-//! A channel has its [`Link`] from the entry that creates or adopts it. The link stays after a promotion, with the
-//! result, until somebody deletes the channel or the mirror.
+//! Clients must not create, change or delete a channel that follows a source, and two mirrors must not copy
+//! the same topic. The checks here refuse such commands. There are three exceptions. Clients may change the
+//! number of replicas, and the settings for local retention and the archive. They may delete a channel whose
+//! copy is *halted*, which means that it cannot continue. And a restore may create the channels of a paused
+//! mirror.
+//!
+//! A [`Link`] ties a channel to its mirror, from the entry that creates the channel, or that takes over an
+//! existing read-only channel. After a *promotion*, which makes the copy writable, the link stays, with the
+//! result of the promotion, until somebody deletes the channel or the mirror.
 //!
 //! Not here: changes (`super::lifecycle`), and how the logs learn of them (`super::intent`).
 

@@ -1,7 +1,10 @@
-//! The commands that change a mirror in the catalogue, and their refusals.
+//! The commands that change a mirror in the catalogue (the cluster's metadata), and their refusals. A
+//! *mirror* copies the topics of another cluster.
 //!
-//! A repeated change has no further effect. Each names the id of its mirror and the generations of its channels, so a
-//! late one reaches nothing newer of the same name.
+//! A command may be repeated, or may arrive after its mirror or channel was created again under the same
+//! name. So a repeated change has no further effect. A change names its mirror and its channels by unique
+//! numbers (id and generation), so a late change reaches nothing newer. The exception is `Create`, which
+//! finds an existing mirror by its name alone.
 
 use tidelog_messages::access::Acl;
 use tidelog_messages::protocol::{MIRROR_PATTERNS_MAX, MirrorSpec, Promotion};

@@ -1,23 +1,30 @@
-//! Applies the answer to one fetch of a mirror.
+//! Appends the batches that a mirror has got with one fetch from its *source*, the cluster that it copies.
 //!
-//! 1. Check the mode, and that the log ends where the fetch began. So a late or repeated entry changes nothing.
-//! 2. Compute all frames (`super::frames`). If one batch cannot be copied, nothing has changed.
-//! 3. Raise the log start. If the source starts above the log end, move there through a gap, and remove that too.
-//! 4. Append the frames, and learn their producers. No reader sees the part of the first batch that the source has deleted.
+//! The copy must get each batch once, at the offsets of the source, although entries can be late or repeated.
 //!
-//! A full disk may stop the entry after any write. It is then applied again, also from a checkpoint that was taken in between. The
-//! marks name the accepted entry, so it passes step 1 and continues at the log end.
+//! 1. Check that the log is mirrored, that its copy has not been stopped by an error, and that the log ends
+//!    where the fetch began. So a late or repeated entry changes nothing.
+//! 2. Compute all *frames*, the batches to store (`super::frames`). If one batch cannot be copied, nothing
+//!    has changed.
+//! 3. Raise the log start to the log start of the source. If that is above the log end, first append a *gap*
+//!    (a batch without records) up to there.
+//! 4. Append the frames, and record their producers. If the source starts in the middle of the first batch,
+//!    no reader sees the records before that start.
+//!
+//! A full disk may stop the entry after any write. The entry is then applied again, perhaps from a checkpoint
+//! that was taken in between. The log stores the index of the last entry that has passed step 1. So this
+//! entry skips that check, and continues at the log end.
 
 use bytes::Bytes;
 use tidelog_engine::log::AppendStamp;
-use tidelog_engine::replica::{EntryId, PRODUCERS_MAX, StoredAt};
+use tidelog_engine::replica::{BatchLocation, EntryId, PRODUCERS_MAX};
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::batch::{BatchError, BatchLimits, StoredBatch};
-use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, ProducerId, TimestampMs};
 
 use super::frames::{Frame, Frames, bad, furthest, is_gap, offsets};
-use super::log_command::{CopyNote, Fetched, ModeRefusal};
+use super::log_command::{CopyNote, ModeRefusal, SourceFetch};
 use super::log_state::LogMode;
 use crate::logs::{Append, Candidate, is_damage};
 use crate::machine::data::{DataMachine, OpenedLog};
@@ -34,7 +41,7 @@ impl DataMachine {
     pub(crate) fn mirror(
         &mut self,
         log: LogId,
-        fetched: &Fetched,
+        fetched: &SourceFetch,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
         let group = self.group;
@@ -63,6 +70,8 @@ impl DataMachine {
             return Ok(refusal);
         }
         if !continues {
+            debug_assert_eq!(opened.mode(), LogMode::Mirrored, "only a mirrored log takes copies");
+            debug_assert_eq!(reader.end(), fetched.end, "a copy begins at the log end");
             let start = marks.log_start(&reader);
             let began_at = (start.max(fetched.start) >= reader.end()).then_some(append_time);
             let mirror = &mut marks.write().mirror;
@@ -77,7 +86,7 @@ impl DataMachine {
 
         self.watch_producers(log);
         let (end, chain) = reader.end_and_chain();
-        let Fetched { source_end, complete_at, .. } = *fetched;
+        let SourceFetch { source_end, complete_at, .. } = *fetched;
         if let Some(opened) = self.logs.get(&log) {
             opened.producers.write().copied_to = end;
         }
@@ -139,6 +148,14 @@ impl DataMachine {
             opened.learn(frames, &outcomes, kept);
             self.producers.add(opened.producers.view().counts());
             written?;
+            debug_assert!(
+                {
+                    let newest =
+                        opened.writer.state().epochs.last().map_or(LeaderEpoch::ZERO, |(epoch, _)| *epoch);
+                    frames.iter().all(|frame| frame.epoch <= newest)
+                },
+                "the log has reached the leader epoch of each copy"
+            );
         }
 
         opened.writer.start_in_next_batch(Offset::ZERO);
@@ -151,7 +168,7 @@ fn parse(mut batches: Bytes) -> Result<Vec<StoredBatch>, BatchError> {
 }
 
 impl OpenedLog {
-    fn refuse_copy(&self, log: LogId, fetched: &Fetched) -> Option<Outcome> {
+    fn refuse_copy(&self, log: LogId, fetched: &SourceFetch) -> Option<Outcome> {
         let (end, chain) = self.writer.reader().end_and_chain();
         if seeded!(MirrorLateCopy) {
             None
@@ -168,11 +185,11 @@ impl OpenedLog {
     /// The frames over the offsets that the source has deleted, and those behind them.
     fn plan_copy(
         &self,
-        fetched: &Fetched,
+        fetched: &SourceFetch,
         mut batches: Vec<StoredBatch>,
     ) -> Result<(Vec<Frame>, Vec<Frame>), ModeRefusal> {
         let reader = self.writer.reader();
-        let Fetched { start, gap_to, source_end, .. } = *fetched;
+        let SourceFetch { start, gap_to, source_end, .. } = *fetched;
         let end = reader.end();
         let known = batches.iter().take_while(|batch| offsets(batch.header()).end <= end.max(start)).count();
         batches.drain(..known);
@@ -212,9 +229,20 @@ impl OpenedLog {
             if frame.batch.count() == 0 {
                 self.note_gap(base_offset..last_offset.plus(1));
             } else if !seeded!(MirrorForgetsProducers) {
-                let stored = StoredAt { base_offset, chain, append_time };
+                let stored = BatchLocation { base_offset, chain, append_time };
                 self.producers.write().record_copy(&frame.batch, stored, producers_kept);
             }
+
+            let header = frame.batch.header();
+            debug_assert!(
+                frame.batch.count() == 0
+                    || header.is_transactional()
+                    || header.producer_epoch < 0
+                    || header.base_sequence < 0
+                    || header.producer_id < 0
+                    || self.producers.view().unowned.contains(ProducerId(header.producer_id)),
+                "the log knows the idempotent producer of a copy"
+            );
         }
     }
 }

@@ -1,16 +1,22 @@
-//! Turns the batches of a source into those of its copy. Nothing is written here.
+//! Turns the batches that a mirror has fetched from another cluster, the *source*, into the batches of the
+//! copy. Nothing is written here.
+//!
+//! A source may lack offsets after compaction, and Kafka's control batches have fewer fields than tidelog's.
+//! The copy still needs a stored batch (a *frame*) for every offset. So it fills missing offsets with a
+//! *gap*, a batch without records:
 //!
 //! | the source has | the copy gets |
 //! |---|---|
-//! | a batch with records, or a control batch of tidelog | the bytes of the entry, which the leader may have encrypted |
-//! | a control batch of Kafka | one with the same outcome, and with `first` and `stable` |
+//! | a batch with records, or a control batch of tidelog | the same batch, which the leader may have encrypted |
+//! | a control batch of Kafka | a control batch of tidelog with the same outcome. It adds the first offset of the transaction, and the last stable offset |
 //! | a batch without records, or missing offsets | a gap |
-//! | such offsets at the end | a gap, and an abort of [`GAP_PRODUCER`] at the last one. Without it, some clients stay before the end |
+//! | offsets without records at the end of the fetch | a gap, and at the last offset an abort marker of the made-up [`GAP_PRODUCER`]. Some clients do not advance over a gap unless a batch follows it |
 //!
-//! Each batch keeps its leader epoch, unless that would fall. Missing offsets get the epoch before them, so that no epoch ends earlier
-//! than at the source.
+//! Each batch keeps its leader epoch, unless the epoch would fall. Missing offsets get the epoch before them,
+//! so that no epoch ends earlier than at the source.
 //!
-//! A frame depends only on the log before it. So if a write stops after some frames, the same batches give the remaining ones.
+//! A frame depends only on the log before it. So if a write stops after some frames, the same batches give
+//! the remaining frames.
 
 use std::ops::Range;
 
@@ -104,6 +110,7 @@ impl Frames {
             return Err(bad(base, "the log has its maximum number of open transactions"));
         } else {
             self.push(Batch::copied(batch));
+            debug_assert_eq!(self.end, end, "a copy has the offsets of its source");
         }
         Ok(())
     }
@@ -123,6 +130,11 @@ impl Frames {
             record.first = at;
         }
 
+        debug_assert!(
+            ControlRecord::of(batch.bytes()).is_some()
+                || self.transactions.open().get(&producer.id).is_none_or(|open| open.first == record.first),
+            "the copy of a Kafka marker covers its whole transaction"
+        );
         self.push(record.to_batch(batch.max_timestamp()));
         Ok(())
     }

@@ -1,11 +1,19 @@
-//! Brings the mode of a channel from the catalogue to its logs.
+//! Brings the mode of a channel (writable, read-only or mirrored) from the catalogue (the cluster's metadata)
+//! to its logs.
 //!
-//! 1. An entry of the catalogue changes a link or `read.only`. The channel's mode gets a higher revision.
-//! 2. The leader of each group proposes the mode for its logs. A new log gets it in the entry that opens it.
-//! 3. The leader reports each log that has the revision, with its cutover.
+//! The catalogue decides the mode, but each log enforces it, and no entry can change two raft groups. So a
+//! change takes three steps:
+//! 1. An entry of the catalogue changes `read.only`, or makes a mirror (which copies another cluster) begin
+//!    or stop to copy into the channel. The mode of the channel gets a higher *revision*, a number that
+//!    orders its changes.
+//! 2. The leader of each raft group proposes the mode for its logs. A new log gets the mode in the entry that
+//!    opens it.
+//! 3. The leader reports each log that has the revision, and, if the log has become writable, the offset at
+//!    which its copied records end.
 //!
-//! A log ignores an older revision, and so does the catalogue. So each step can be late or repeated. The catalogue
-//! tracks logs and not groups, so a split changes nothing here.
+//! A log ignores an older revision, and so does the catalogue. So each step can be late or repeated. The
+//! catalogue tracks logs and not raft groups, so it does not matter if a log moves to another raft group
+//! meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 

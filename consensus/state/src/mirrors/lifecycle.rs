@@ -1,7 +1,13 @@
-//! Applies the changes of a mirror to the catalogue.
+//! Applies the changes of a mirror to the catalogue (the cluster's metadata), from its creation to its
+//! promotion or deletion. A *mirror* copies the topics of another cluster, its *source*. A *promotion* ends
+//! the copying, and makes the channels writable.
 //!
-//! Each change checks all its conditions before it changes anything. So one entry decides for all its channels, or for
-//! none. The nodes have looked at the source before, and these checks show that the channels are still the same.
+//! A node looks at the source and at the channels before it proposes a change, and the channels may change in
+//! between. So apply first checks that the channels are still as the node saw them.
+//!
+//! `Create`, `Recopy` and `Promote` check all their conditions before they change anything, so one entry
+//! decides for all their channels, or for none. `AddChannels` has an outcome for each channel. The other
+//! changes with a list skip the items that are out of date.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -122,6 +128,10 @@ impl Catalogue {
         let since = self.mode_revision(generation);
         let link = Link { mirror: name.to_owned(), topic, since, halted: false, promotion: None };
         self.mirrors.links.insert_mut(generation, link);
+        debug_assert!(
+            !self.is_mode_settled(generation),
+            "the logs of a linked channel must report their new mode"
+        );
     }
 
     fn add_mirrored(
@@ -249,6 +259,10 @@ impl Catalogue {
             }
             self.end_copying(generation, Settings::new(), epoch_base);
         }
+        debug_assert!(
+            !is_last || self.mirrored(name).next().is_none(),
+            "a promoted mirror has no channel left that follows its source"
+        );
         Ok(())
     }
 

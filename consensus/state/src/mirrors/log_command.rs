@@ -1,6 +1,9 @@
-//! The commands of a data group for mirrored and read-only logs, and their refusals.
+//! The commands for mirrored and read-only logs, and their refusals. A *mirrored* log takes only copies from
+//! another cluster, its *source*. The *mode* of a log says whether it is writable, read-only or mirrored.
 //!
-//! Each command may be late or repeated: a copy names the end of its log, and a change of the mode has a revision.
+//! Each command may be late or repeated, and must do no harm then. So a copy names the end at which it
+//! expects its log, and a change of the mode has a rising number, its *revision*. A log refuses a copy for
+//! another end, and ignores an older revision.
 //!
 //! Not here: their effects (`super::copies`, `super::log_modes`).
 
@@ -23,7 +26,7 @@ pub fn epoch_base_above(epoch: LeaderEpoch) -> Option<i32> {
 
 /// What a leader has learnt from one fetch, besides the batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Fetched {
+pub struct SourceFetch {
     /// The log must end here.
     pub end: Offset,
     /// It must have this chain there.
@@ -59,7 +62,7 @@ pub struct ModeChange {
 }
 
 encode_struct! {
-    Fetched { end, chain, start, gap_to, source_end, complete_at, is_unproven }
+    SourceFetch { end, chain, start, gap_to, source_end, complete_at, is_unproven }
     ModeChange { log, revision, mode, epoch_base, gap, source_end }
 }
 

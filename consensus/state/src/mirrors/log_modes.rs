@@ -1,10 +1,18 @@
-//! Changes the mode of logs, and stores facts about their copies.
+//! Changes the *mode* of logs: writable, read-only, or mirrored from another cluster, the *source*. Also
+//! stores how far each copy has got, and why it has stopped.
 //!
-//! A copy becomes writable in three steps:
-//! 1. It stores its [`Cutover`], with the offset of the first new record.
-//! 2. It appends a gap up to there. The last offsets abort the copied transactions that are still open. So the aborts of a failover
-//!    take no offset that the source is known to have used.
-//! 3. It takes the mode and the revision.
+//! When a copy becomes writable, copied transactions may still be open, and no source will end them. A
+//! *failover* makes a copy writable without waiting for the source. After it, consumers may also have seen
+//! offsets at the source that the copy lacks. New records must not get these offsets. So a copy becomes
+//! writable in three steps:
+//! 1. The log stores its [`Cutover`]: where the copy ends, and the offset of the first new record.
+//! 2. The log appends a *gap* (batches without records) up to that offset. The last offsets before it get the
+//!    abort markers of the open copied transactions. So the aborts of a failover take no offset that the
+//!    source is known to have used.
+//! 3. The log becomes writable, and stores the number of this change, so that it ignores a repetition.
+//!
+//! For example, the copy ends at 2, the source had reached 10, and the failover asks for a gap of 1,000. Then
+//! the first new record gets offset 1,010.
 //!
 //! If a full disk stops step 2, the entry is applied again, and continues towards the stored offset.
 
@@ -27,31 +35,33 @@ use crate::machine::data::{DataMachine, OpenedLog, leader_epoch};
 use crate::machine::error::ApplyError;
 use crate::outcome::Outcome;
 
-/// The halts that need no source.
+/// The reasons to stop a copy that the log finds by itself, without asking the source.
 #[derive(Debug, thiserror::Error, Coded)]
-enum Halted {
-    /// It could only end at an offset of the source.
+enum LocalHalt {
+    /// A transaction of this cluster is open. Its control batch would take an offset that belongs to the
+    /// source.
     #[error(
-        "E1801 log {0}: a transaction of this cluster was still open when the mirror adopted the channel; nothing was copied: run \
+        "E1801 {0:#}: a transaction of this cluster was still open when the mirror adopted the channel; nothing was copied: run \
          `tidelog mirror recopy`"
     )]
     OwnTransaction(LogId),
     /// The log start of the source must not remove records of this cluster.
     #[error(
-        "E1802 log {0}: it is newer than the recovered catalogue, which may have lost its promotion; nothing was copied or removed: \
+        "E1802 {0:#}: it is newer than the recovered catalogue, which may have lost its promotion; nothing was copied or removed: \
          if the channel was writable, run `tidelog mirror failover`"
     )]
     OwnRecords(LogId),
-    /// The source may no longer have the evidence.
+    /// The copy was halted before a recovery. The source may no longer show the reason, so the halt must
+    /// stay.
     #[error(
-        "E1803 log {0}: its channel was halted before an unsafe recovery, which may have lost the reason; nothing was copied or \
+        "E1803 {0:#}: its channel was halted before an unsafe recovery, which may have lost the reason; nothing was copied or \
          removed: run `tidelog mirror recopy` or `tidelog mirror failover`"
     )]
     Earlier(LogId),
 }
 
-impl From<Halted> for Halt {
-    fn from(reason: Halted) -> Self {
+impl From<LocalHalt> for Halt {
+    fn from(reason: LocalHalt) -> Self {
         Self::of(&reason)
     }
 }
@@ -113,9 +123,9 @@ impl DataMachine {
         producers.write().copied_to = mirror.copied_to;
 
         if mode == LogMode::Mirrored && before.mode != mode && !own.is_empty() {
-            mirror.halt = Some(Halted::OwnTransaction(log).into());
+            mirror.halt = Some(LocalHalt::OwnTransaction(log).into());
         } else if mode == LogMode::Mirrored && last_epoch > Some(LeaderEpoch(epoch_base)) {
-            mirror.note(CopyNote::Halt(Halted::OwnRecords(log).into()), end);
+            mirror.note(CopyNote::Halt(LocalHalt::OwnRecords(log).into()), end);
         }
         Ok(())
     }
@@ -153,7 +163,12 @@ impl DataMachine {
 
         frames.last_gap(cutover.next);
         let append_time = opened.append_time;
-        self.write_frames(change.log, at, append_time, &frames.take(), Offset::ZERO)
+        self.write_frames(change.log, at, append_time, &frames.take(), Offset::ZERO)?;
+        debug_assert!(
+            self.logs.get(&change.log).is_some_and(|opened| opened.writer.reader().end() >= cutover.next),
+            "no new record gets an offset below the cutover"
+        );
+        Ok(())
     }
 }
 
@@ -190,8 +205,9 @@ impl OpenedLog {
     }
 }
 
-/// For an unsafe recovery: gives the logs of a checkpoint the epoch bases, modes, halts and cutovers of the catalogue, which no frame
-/// has. A copy that frames have continued is unproven, because its notes are lost.
+/// For an unsafe recovery: gives the logs of a checkpoint the epoch bases, modes, halts and cutovers of the
+/// catalogue, which no frame has. If the segments have continued a copy beyond the checkpoint, the copy
+/// becomes unproven (it may have missed a tombstone), because the entries that would tell are lost.
 ///
 /// # Errors
 /// [`ApplyError::BadState`]. The checkpoint is unchanged.
@@ -232,7 +248,7 @@ pub fn follow_modes(checkpoint: &mut Checkpoint, catalogue: &Catalogue) -> Resul
             mirror.unproven = Some(end);
         }
         if link.is_some_and(|link| link.halted) {
-            mirror.note(CopyNote::Halt(Halted::Earlier(log.log).into()), end);
+            mirror.note(CopyNote::Halt(LocalHalt::Earlier(log.log).into()), end);
         }
     }
 

@@ -1,7 +1,14 @@
-//! Who may append to a log, and what it knows about its source. These are [marks](crate::logs::Marks) of the log, so checkpoints,
-//! snapshots and splits carry them.
+//! Who may append to a log, and what a mirrored log knows about its *source*, the log in another cluster that
+//! it copies.
 //!
-//! Not here: which mode a log should have (the catalogue).
+//! A new leader must continue a copy where the old leader stopped, and must know the state of the copy. A
+//! copy is *complete* if it has all that the source had at some time. It is *unproven* if it may have missed
+//! a tombstone that the source has compacted away. It is *halted* if it cannot continue.
+//!
+//! So these facts are replicated with the log, among its [marks](crate::logs::Marks). Checkpoints and
+//! snapshots store them, and they move with the log to another raft group.
+//!
+//! Not here: whether a log should be writable, read-only or mirrored (`super::intent`).
 
 use std::fmt::Display;
 use std::ops::Range;
@@ -161,6 +168,7 @@ encode_struct! {
 impl MirrorMarks {
     /// Sets the mode of a log that ends at `end`. A new mirror knows nothing of an earlier source, but a doubt about the records stays.
     pub(super) fn enter(&mut self, mode: LogMode, revision: u64, end: Offset) {
+        debug_assert!(self.revision < revision, "a log takes only a newer revision of its mode");
         if mode == LogMode::Mirrored && self.mode != mode {
             let gaps = std::mem::take(&mut self.gaps);
             let unproven = self.unproven;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tidelog_consensus::core::ApplyTask;
 use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_engine::replica::{Checkpoint, EntryId};
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence};
 use tidelog_wire::batch::{AnyBatch, BatchHeader, BatchLimits, HEADER_BYTES};
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, Offset, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::limits::{BATCH_BYTES_CAP, ENTRY_BYTES_MAX};
@@ -12,8 +12,8 @@ use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed};
 use tidelog_wire::records::{ControlRecord, instead_of_removed};
 
 use super::{
-    CopyNote, Cutover, Fetched, GAP_PRODUCER, Gaps, Halt, LogMode, LogsCommand, MirrorMarks, ModeChange,
-    ModeRefusal,
+    CopyNote, Cutover, GAP_PRODUCER, Gaps, Halt, LogMode, LogsCommand, MirrorMarks, ModeChange, ModeRefusal,
+    SourceFetch,
 };
 use crate::checkpoint::data::DataState;
 use crate::checkpoint::{follow_transactions, rebuilt_state};
@@ -78,18 +78,18 @@ fn emptied(batch: Bytes) -> Bytes {
     AnyBatch::parse(batch, BatchLimits::CAP).unwrap().without_records().bytes().clone()
 }
 
-fn fetch(world: &World, fetched: Fetched, batches: &[Bytes]) -> Command {
+fn fetch(world: &World, fetched: SourceFetch, batches: &[Bytes]) -> Command {
     let (end, chain) = world.reader(1).end_and_chain();
-    let copy = Box::new(Fetched { end, chain, ..fetched });
+    let copy = Box::new(SourceFetch { end, chain, ..fetched });
     Command::Mirror { log: log(1), append_time: TIME, copy, batches: batches.concat().into() }
 }
 
-fn from(start: u64, source_end: u64) -> Fetched {
-    Fetched { start: Offset(start), source_end: Offset(source_end), ..Fetched::default() }
+fn from(start: u64, source_end: u64) -> SourceFetch {
+    SourceFetch { start: Offset(start), source_end: Offset(source_end), ..SourceFetch::default() }
 }
 
 fn copy(world: &mut World, batches: &[Bytes]) -> Outcome {
-    world.apply(fetch(world, Fetched::default(), batches))
+    world.apply(fetch(world, SourceFetch::default(), batches))
 }
 
 fn note(world: &mut World, note: CopyNote) {
@@ -203,7 +203,7 @@ fn a_read_only_log_confirms_retries_and_ends_transactions() {
 #[test]
 fn a_repeated_or_late_copy_changes_nothing() {
     let mut world = mirrored();
-    let first = fetch(&world, Fetched::default(), &[records(0, 2)]);
+    let first = fetch(&world, SourceFetch::default(), &[records(0, 2)]);
     assert!(matches!(world.apply(first.clone()), Outcome::Mirrored { end: Offset(2), trimmed: false, .. }));
     assert!(matches!(world.apply(first), Outcome::Refused(Refusal::OtherHistory { .. })));
     world.apply(change(2, LogMode::Writable, None));
@@ -241,7 +241,7 @@ fn the_largest_batch_fits_into_an_entry() {
     let mut bytes = vec![0; BATCH_BYTES_CAP];
     bytes[..HEADER_BYTES].copy_from_slice(&records(0, 1)[..HEADER_BYTES]);
     let batch = edited(&bytes, |header, _| header.length = i32::try_from(BATCH_BYTES_CAP - 12).unwrap());
-    let command = fetch(&world, Fetched::default(), &[batch]);
+    let command = fetch(&world, SourceFetch::default(), &[batch]);
     let (context, data) = crate::command::encode(command.clone());
     assert!(context.len() + data.len() <= ENTRY_BYTES_MAX);
     assert!(matches!(world.apply(command), Outcome::Mirrored { end: Offset(1), .. }));
@@ -283,7 +283,7 @@ fn a_log_never_ends_with_a_gap_and_no_gap_ends_a_transaction() {
     ];
 
     copy(&mut world, &batches);
-    world.apply(fetch(&world, Fetched { gap_to: Offset(20), ..Fetched::default() }, &[]));
+    world.apply(fetch(&world, SourceFetch { gap_to: Offset(20), ..SourceFetch::default() }, &[]));
     assert_eq!((bounds(&world), controls(&world)), ([0, 2, 20], vec![(Aborted, 6, 2), (Aborted, 19, 2)]));
     assert_eq!(ControlRecord::of(stored(&world).last().unwrap()).unwrap().producer.id, GAP_PRODUCER);
     restart(&mut world);
@@ -395,7 +395,7 @@ fn an_entry_that_a_full_disk_interrupts_ends_like_any_other() {
         for (after, crashes) in (0..).flat_map(|after| [(after, false), (after, true)]) {
             let mut world = with_open_transactions();
             let fault = Fault::next(Operation::Write, Failure::NoSpace).on_path("logs/1/");
-            world.disk.inject(Fault { after, lasting: Lasting::Always, ..fault });
+            world.disk.inject(Fault { after, lasting: Recurrence::Always, ..fault });
 
             let applied = world.try_task(world.next_task(command.clone()));
             if applied.stopped.is_none() {
@@ -482,7 +482,7 @@ fn a_full_table_of_producers_refuses_no_copy() {
 #[test]
 fn facts_take_no_late_proof_and_move_with_their_log() {
     let mut world = mirrored();
-    world.apply(fetch(&world, Fetched { is_unproven: true, ..from(0, 5) }, &[records(0, 5)]));
+    world.apply(fetch(&world, SourceFetch { is_unproven: true, ..from(0, 5) }, &[records(0, 5)]));
     for (end, time) in [(5, 70), (6, 80)] {
         note(
             &mut world,

@@ -1,4 +1,9 @@
-//! The permissions that a mirror has copied. It withdraws no others. The same holds for denials.
+//! The permissions and denials that a mirror has copied from its *source*, the cluster whose topics it
+//! copies.
+//!
+//! If the source withdraws a permission, the mirror must withdraw it too. But it must not withdraw a
+//! permission that an operator or another mirror has granted. So each mirror lists the rules that it owns,
+//! and withdraws no other rules.
 //!
 //! | event | result |
 //! |---|---|

@@ -1,4 +1,8 @@
-//! Commands of work queues and share groups. `docs/applications/queues.md` describes how they work together.
+//! Commands of work queues and share groups, and the values in them. A *share group* is a set of workers that
+//! lock and acknowledge single records. A *queue* is its state for one partition log.
+//!
+//! The leader decides what happens to each record, and a command has only the resulting difference.
+//! `docs/design/queues.md` describes how the commands work together.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,7 +31,7 @@ pub const REPORTS_MAX: usize = 2_048;
 pub const SHARE_GROUPS_MAX: usize = 10_000;
 /// Most subscriptions in a cluster.
 pub const SUBSCRIPTIONS_MAX: usize = 65_536;
-/// Most subscriptions of one group.
+/// Most subscriptions of one share group.
 pub const GROUP_SUBSCRIPTIONS_MAX: usize = 4096;
 /// Most settings of a share group.
 pub const SHARE_SETTINGS_MAX: usize = 32;
@@ -48,7 +52,7 @@ encode_enum! {
         /// A replaced queue holds the records that it jumps over and that `filter` skips.
         1 = Open {
             queue: QueueId,
-            starts: Vec<(LogId, Opening)>,
+            starts: Vec<(LogId, QueueOpening)>,
             replaces: bool,
             time: TimestampMs,
             filter: Option<Filter>,
@@ -79,7 +83,8 @@ encode_enum! {
     #[derive(Clone, Debug, PartialEq, Eq)]
     #[expect(missing_docs, reason = "the comments of the changes explain the fields")]
     pub enum ShareChange {
-        /// Sets settings, or with `None` resets them. With `only_new`, an existing group stays as it is.
+        /// Sets settings, or with `None` resets them. With `only_new`, an existing share group stays as it
+        /// is.
         1 = Configure {
             changes: BTreeMap<String, Option<String>> as map SHARE_SETTINGS_MAX,
             only_new: bool,
@@ -88,7 +93,8 @@ encode_enum! {
         2 = Subscribe { channel: String, tenant: Owner } since 2,
         /// The queues with this number are open, so workers may use them.
         3 = Activate { channel: String, queue: QueueId } since 2,
-        /// Removes the subscriptions with these numbers. If none is left and `with_group`, removes the group.
+        /// Removes the subscriptions with these numbers. If none is left and `with_group`, removes the share
+        /// group.
         4 = Delete { queues: Vec<QueueId>, with_group: bool } since 2,
     }
 }
@@ -104,8 +110,9 @@ pub struct QueueKey {
 
 /// Where a queue begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opening {
-    /// It begins at their end, and counts them if `retention.finished` removes them. Empty if somebody has chosen the offset.
+pub struct QueueOpening {
+    /// The offsets that the queue leaves out. It begins at their end, and counts them if `retention.finished`
+    /// removes them. Empty if somebody has chosen the offset.
     pub unseen: Range<Offset>,
     /// See [`Progress::goal_sum`].
     pub goal_sum: u64,
@@ -126,7 +133,7 @@ pub struct QueueChange {
     /// The new progress.
     pub progress: Progress,
     /// The new states of records, in ascending order. `None`: they are finished.
-    pub records: Vec<(Range<Offset>, Option<Unfinished>)>,
+    pub records: Vec<(Range<Offset>, Option<UnfinishedRecord>)>,
     /// New, changed and removed spans, by their first offset.
     pub spans: BTreeMap<Offset, Option<Span>>,
     /// The new outbox, if it has changed.
@@ -148,7 +155,7 @@ pub struct Progress {
     /// The first offset that the queue has not reached.
     pub next: Offset,
     /// The last delayed record that it has taken. It takes them in ascending order.
-    pub mark: Due,
+    pub mark: DueRecord,
     /// No waiting or delayed record can be delivered before this time. [`NEVER`] if there is none.
     pub wake: TimestampMs,
     /// When it last locked or skipped a record for a worker, or else when it was opened. Only for people and tools.
@@ -181,11 +188,11 @@ pub struct Progress {
 }
 
 /// A record with its delivery time.
-pub type Due = (TimestampMs, Offset);
+pub type DueRecord = (TimestampMs, Offset);
 
 /// A record below [`Progress::next`] that is neither finished nor delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unfinished {
+pub struct UnfinishedRecord {
     /// Where it is.
     pub state: RecordState,
     /// How often it was locked.
@@ -210,7 +217,7 @@ pub struct DeadLetter {
     pub deliveries: u32,
     /// How its last delivery has failed.
     pub failure: Failure,
-    /// `None` if its group had no dead-letter channel.
+    /// `None` if its share group had no dead-letter channel.
     pub letter: Option<Letter>,
     /// Whether the letter has the whole record.
     pub has_copy: bool,
@@ -266,7 +273,7 @@ pub struct Span {
     /// None of them is due earlier.
     pub lowest: TimestampMs,
     /// The one that the queue takes last.
-    pub last: Due,
+    pub last: DueRecord,
     /// How many of them the queue has not taken yet. The log may have lost some.
     pub count: u64,
 }
@@ -286,7 +293,7 @@ pub struct Outbox {
 
 encode_struct! {
     QueueKey { log, queue }
-    Opening { unseen, goal_sum }
+    QueueOpening { unseen, goal_sum }
     QueueChange {
         revision, progress, records: list CHANGED_MAX, spans: map 2 * SPANS_MAX, outbox,
         dead_letters: map 2 * DEAD_LETTERS_MAX, reports: map REPORTS_MAX, filters,
@@ -295,7 +302,7 @@ encode_struct! {
         next, mark, wake, delivered_at, given_up, removed, removed_at, accepted, discarded, skipped, filtered, unseen,
         goal_sum, source_lost_to, tenant, is_used,
     }
-    Unfinished { state, deliveries, failures, is_suspect, batch_max, copy }
+    UnfinishedRecord { state, deliveries, failures, is_suspect, batch_max, copy }
     DeadLetter { deliveries, failure, letter, has_copy }
     Span { end, lowest, last, count }
     Outbox { target, producer, sequence, offsets: sorted LETTERS_MAX }

@@ -1,17 +1,29 @@
-//! The filter of a share group, and how a queue remembers the records that it has skipped.
+//! The filter of a share group, and how a queue remembers the records that its filter has skipped. A *share
+//! group* is a set of workers, and its filter names the header values of the records that they take. A
+//! *queue* is the state of a share group for one log.
 //!
-//! Skipped records and jobs may alternate, so no list of ranges would be bounded. A queue stores which filter it has applied
-//! from which offset on. The record itself then says whether it was skipped.
+//! A skipped record may be a job that no share group has taken yet, so retention must keep it. But skipped
+//! records and jobs may alternate, so a list of skipped ranges would have no bound.
+//!
+//! So a queue stores a *history*: which filter it has applied from which offset on. The record itself then
+//! says whether it was skipped. For example, the history has `region=eu` from offset 10 on. Then record 12
+//! with the header `region=us` was skipped.
 //!
 //! 1. The history begins at the first skipped record, and gets an entry for each change of the filter.
-//! 2. `retention.finished` removes nothing from the start of the history on.
+//! 2. The setting `retention.finished` removes records that all queues have finished. It removes nothing from
+//!    the start of the history on.
 //! 3. That start advances over the records that the log has lost, or that some queue has finished.
-//! 4. In a full history, two entries become one that passes only what both have passed. That keeps more records, never fewer.
-//! 5. A reset applies the filter to the records that it jumps over. A deleted queue leaves its history to one that has begun
-//!    behind these records. Otherwise nothing would hold them.
-//! 6. The log remembers the histories that deletions and resets drop. A queue that leaves such records out later holds them.
+//! 4. In a full history, two entries are merged. The merged filter passes only what both filters have passed.
+//!    That keeps more records, never fewer.
+//! 5. If an operator resets a queue to a later offset, the history also covers the records that the queue
+//!    jumps over. A deleted queue leaves its history to a queue that has begun behind the skipped records,
+//!    and so will never read them. Otherwise nothing would keep them from retention.
+//! 6. The log remembers the histories that deletions and resets drop. If a queue later begins behind such
+//!    records, that queue keeps them.
 //!
-//! A span has only the delayed records that the history passes. So steps 3 and 4 leave the offsets of spans alone.
+//! A queue stores delayed records only as *spans*, ranges of offsets that it reads again later. It then needs
+//! the exact filter to tell which records of a span are its jobs. So steps 3 and 4 leave the history of these
+//! offsets alone.
 //!
 //! Not here: reading the log for step 3 (`tidelog-broker`).
 
@@ -112,7 +124,7 @@ impl Queue {
         }
         if skips {
             self.progress.next = record.offset.plus(1);
-            self.progress.filtered = self.progress.filtered + 1;
+            self.progress.filtered += 1;
         }
         skips
     }

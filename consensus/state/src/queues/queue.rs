@@ -1,9 +1,17 @@
-//! One work queue: a position with holes, and its dead letters.
+//! The state of one work queue: which records of a log the workers of one share group have finished. It
+//! includes the *dead letters*, the records that were given up.
 //!
-//! The position is the first offset that the queue has not reached, and the holes are the unfinished records below it.
-//! Accepted records cost nothing. [`Queue::is_balanced`] states that no record has vanished.
+//! Workers finish records in any order, so one offset cannot describe their progress. A state for each record
+//! of the log would be too large. So a queue stores its position, the first offset that it has not reached,
+//! and the unfinished records below that position. Accepted records cost nothing.
 //!
-//! Not here: the limits that the queues of a raft group share (`super`).
+//! For example, workers have got the offsets 0 to 9, and have accepted all but 3 and 7. The queue stores the
+//! position 10, and the states of 3 and 7.
+//!
+//! The queue also counts its finished and skipped records. [`Queue::is_balanced`] checks that these counts
+//! and the stored records add up to the position, so that no record has vanished.
+//!
+//! Not here: the limits that the queues of a raft group share (`super::state`).
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,7 +25,7 @@ use tidelog_wire::lengths::wide;
 
 use super::command::{
     CHANGED_MAX, DEAD_LETTERS_MAX, DeadLetter, Letter, Outbox, Progress, QueueChange, REPORTS_MAX,
-    RecordState, SPANS_MAX, Span, UNFINISHED_MAX, Unfinished,
+    RecordState, SPANS_MAX, Span, UNFINISHED_MAX, UnfinishedRecord,
 };
 use super::filters::{FILTERS_MAX, FilterHistory};
 
@@ -83,7 +91,7 @@ pub struct Queue {
     pub reports: BTreeMap<Offset, FailureReport>,
     /// Which records it has skipped.
     pub filters: FilterHistory,
-    records: BTreeMap<Offset, Unfinished>,
+    records: BTreeMap<Offset, UnfinishedRecord>,
     /// Derived from `records`.
     counts: RecordCounts,
 }
@@ -102,7 +110,7 @@ pub struct RecordCounts {
 }
 
 impl RecordCounts {
-    fn of(&mut self, record: Unfinished) -> impl Iterator<Item = &mut usize> {
+    fn of(&mut self, record: UnfinishedRecord) -> impl Iterator<Item = &mut usize> {
         let of_state = match record.state {
             RecordState::Locked(_) => Some(&mut self.locked),
             RecordState::Dead(_) => Some(&mut self.dead),
@@ -131,7 +139,7 @@ impl Queue {
 
     /// Its unfinished records, without the delayed ones.
     #[must_use]
-    pub const fn records(&self) -> &BTreeMap<Offset, Unfinished> {
+    pub const fn records(&self) -> &BTreeMap<Offset, UnfinishedRecord> {
         &self.records
     }
 
@@ -149,13 +157,17 @@ impl Queue {
     }
 
     /// Changes a record, or with `None` finishes it. Returns its earlier state.
-    pub fn set(&mut self, offset: Offset, record: Option<Unfinished>) -> Option<Unfinished> {
+    pub fn set(&mut self, offset: Offset, record: Option<UnfinishedRecord>) -> Option<UnfinishedRecord> {
         let before = match record {
             Some(record) => self.records.insert(offset, record),
             None => self.records.remove(&offset),
         };
         before.into_iter().for_each(|before| self.counts.of(before).for_each(|count| *count -= 1));
         record.into_iter().for_each(|record| self.counts.of(record).for_each(|count| *count += 1));
+        debug_assert!(
+            self.counts.locked + self.counts.dead + self.counts.retries <= self.records.len(),
+            "an unfinished record is in one state"
+        );
         self.reports.remove(&offset);
         before
     }
@@ -209,8 +221,12 @@ impl Queue {
         }
 
         *next = end;
-        *skipped = *skipped + left;
+        *skipped += left;
         *unseen = (unseen.0.min(end), unseen.1.min(end));
+        debug_assert!(
+            self.kept() > end.get() || self.is_balanced(),
+            "each offset that is left is in exactly one place"
+        );
     }
 
     /// The queue for another cluster. Its locks end without a failure. `log_here` names the copy of a log with letters.
@@ -223,7 +239,7 @@ impl Queue {
                 record.state = RecordState::Waiting(TimestampMs::ZERO);
                 self.progress.wake = TimestampMs::ZERO;
             }
-            self.set(offset, Some(Unfinished { copy: here(record.copy), ..record }));
+            self.set(offset, Some(UnfinishedRecord { copy: here(record.copy), ..record }));
         }
 
         for dead in self.dead_letters.values_mut() {
@@ -276,13 +292,13 @@ impl Queue {
             let count = usize::try_from(range.end.get() - range.start.get()).ok()?;
             changed = count.checked_add(changed).filter(|changed| *changed <= CHANGED_MAX)?;
             records = records + record.map_or(0, |_| count) - self.records.range(range.clone()).count();
-            reports = reports - self.reports.range(range.clone()).count();
+            reports -= self.reports.range(range.clone()).count();
             from = range.end;
         }
 
         let is_dead = |offset: &Offset| {
             let place = change.records.partition_point(|(range, _)| range.end <= *offset);
-            matches!(change.records.get(place), Some((range, Some(Unfinished { state: RecordState::Dead(_), .. })))
+            matches!(change.records.get(place), Some((range, Some(UnfinishedRecord { state: RecordState::Dead(_), .. })))
                 if range.contains(offset))
         };
         let is_valid = (self.progress.next..=end).contains(&next)
@@ -298,6 +314,12 @@ impl Queue {
     }
 
     pub(super) fn change(&mut self, at: RaftIndex, change: QueueChange) {
+        debug_assert!(change.progress.next >= self.progress.next, "a change never moves a queue back");
+        debug_assert!(
+            change.progress.mark >= self.progress.mark,
+            "a queue takes delayed records in ascending order"
+        );
+
         self.revision = at;
         self.progress = change.progress;
         for (range, record) in change.records {
@@ -306,6 +328,10 @@ impl Queue {
             }
         }
 
+        debug_assert!(
+            self.records.last_key_value().is_none_or(|(last, _)| *last < self.progress.next),
+            "the queue has reached each unfinished record"
+        );
         update(&mut self.spans, change.spans);
         update(&mut self.dead_letters, change.dead_letters);
         self.reports.extend(change.reports);

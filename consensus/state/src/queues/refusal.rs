@@ -1,4 +1,4 @@
-//! Why a command of queues or share groups changed nothing.
+//! The reasons why a command of queues or share groups changed nothing.
 
 use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;

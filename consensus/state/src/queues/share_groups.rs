@@ -1,13 +1,20 @@
-//! Share groups: their settings, and the channel names to which they subscribe.
+//! Share groups in the catalogue (the cluster's metadata): their settings, and the channel names to which
+//! they subscribe. A *share group* is a set of workers that lock and acknowledge single records. A *queue* is
+//! its state for one partition log.
 //!
-//! Each subscription has a number, under which the logs of that name store their queues.
+//! A new share group may begin at the end of a channel. But it must skip no record of a partition that is
+//! added later, or of a channel that is created again. So the catalogue must tell later logs from the logs
+//! that existed at the subscription.
+//!
+//! Each subscription has a number, under which the logs of that channel name store their queues.
 //! 1. A new subscription gets its number, and is not active yet.
-//! 2. The coordinator opens the queues of the logs that exist, and then activates it.
-//! 3. From then on, a log without a queue is a later one, and begins at its first record. So a group skips no record of
-//!    an added partition or a recreated channel.
+//! 2. The node that coordinates the share group opens the queues of the logs that exist, and then activates
+//!    the subscription.
+//! 3. From then on, a log without a queue is a later log, and its queue begins at its first record.
 //!
-//! The numbers come from the counter of producer ids, which does not repeat even after an unsafe recovery. So a queue
-//! whose number was assigned and has no subscription is never needed again, and the leader of its log deletes it.
+//! The numbers come from the counter of producer ids, which does not repeat even after a recovery that has
+//! lost raft entries. So if a number was assigned and has no subscription, its queues are never needed again.
+//! The leader of each log deletes them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,41 +76,42 @@ encode_struct! {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShareGroups {
     groups: PersistentMap<String, Arc<ShareGroup>>,
-    /// The group of each subscription. Derived from `groups`.
+    /// The share group of each subscription. Derived from `groups`.
     owners: PersistentMap<QueueId, String>,
     /// The subscriptions to each channel name. Derived from `groups`.
     by_channel: PersistentMap<(String, QueueId), ()>,
-    /// Each dead-letter channel with each of its groups. Derived from `groups`.
+    /// Each dead-letter channel with each of its share groups. Derived from `groups`.
     by_target: PersistentMap<(String, String), ()>,
 }
 
 impl ShareGroups {
-    /// The group with this name.
+    /// The share group with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Arc<ShareGroup>> {
         self.groups.get(name)
     }
 
-    /// All groups, by name.
+    /// All share groups, by name.
     #[must_use]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Arc<ShareGroup>)> {
         self.groups.iter().map(|(name, group)| (name.as_str(), group))
     }
 
-    /// Whether a group with this name has, or has had, a subscription. No consumer group can have the name then.
+    /// Whether a share group with this name has, or has had, a subscription. No consumer group can have the
+    /// name then.
     #[must_use]
     pub fn has_subscribed(&self, name: &str) -> bool {
         self.get(name).is_some_and(|group| group.has_subscribed)
     }
 
-    /// The group that has this subscription, with its name.
+    /// The share group that has this subscription, with its name.
     #[must_use]
     pub fn owner(&self, queue: QueueId) -> Option<(&str, &Arc<ShareGroup>)> {
         let name = self.owners.get(&queue)?;
         Some((name, self.get(name)?))
     }
 
-    /// The tenant of the queues for a channel name in the group that has this subscription.
+    /// The tenant of the queues for a channel name in the share group that has this subscription.
     #[must_use]
     pub fn tenant(&self, queue: QueueId, channel: &str) -> Option<Owner> {
         Some(self.owner(queue)?.1.channels.get(channel)?.tenant)
@@ -115,7 +123,8 @@ impl ShareGroups {
         self.by_channel.range(range).map(|((_, queue), ())| *queue)
     }
 
-    /// The groups that have this dead-letter channel and an active subscription. No other group can have dead letters.
+    /// The share groups that have this dead-letter channel and an active subscription. No other share group
+    /// can have dead letters.
     pub fn with_target(&self, channel: &str) -> impl Iterator<Item = &str> {
         let all = self.by_target.range((channel.to_owned(), String::new())..);
         let names = all.map_while(move |((target, group), ())| (target == channel).then_some(group.as_str()));
@@ -128,7 +137,7 @@ impl ShareGroups {
         self.owners.size()
     }
 
-    /// Replaces a group. One that has neither settings nor a past subscription does not exist.
+    /// Replaces a share group. One that has neither settings nor a past subscription does not exist.
     fn put(&mut self, name: &str, group: ShareGroup) {
         let before = self.groups.get(name).cloned().unwrap_or_default();
         for (channel, old) in
@@ -196,7 +205,8 @@ impl Catalogue {
         queue.get() < self.next_producer.get().unsigned_abs() && self.share_groups.owner(queue).is_none()
     }
 
-    /// Whether `retention.finished` must keep the records of a queue's dead letters that lack a copy. Its group copies records.
+    /// Whether `retention.finished` must keep the records of a queue's dead letters that lack a copy. That is
+    /// the case if its share group copies records into their letters.
     #[must_use]
     pub fn needs_copies(&self, key: QueueKey) -> bool {
         let found = self.share_groups.owner(key.queue).zip(self.channel_of(key.log.generation));
@@ -227,6 +237,10 @@ impl Catalogue {
                 }
 
                 let queue = QueueId(self.next_producer.get().unsigned_abs());
+                debug_assert!(
+                    self.share_groups.owner(queue).is_none(),
+                    "no two subscriptions have the same number"
+                );
                 self.mint_producer()?;
                 group.channels.insert(channel, Subscription { queue, is_active: false, tenant });
                 group.has_subscribed = true;
@@ -246,6 +260,11 @@ impl Catalogue {
         }
 
         self.share_groups.put(name, group);
+        debug_assert_eq!(
+            self.share_groups.by_channel.size(),
+            self.share_groups.owners.size(),
+            "each subscription is listed under one channel name"
+        );
         Ok(Outcome::Noted)
     }
 }

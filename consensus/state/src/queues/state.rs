@@ -1,10 +1,15 @@
-//! The work queues of a data group's logs, and the limits that they share.
+//! The work queues of a raft group's logs, and the limits that they share. A *queue* stores which records of
+//! one log the workers of one share group have finished.
 //!
-//! The leader decides every change. Apply reads no record, setting or clock, and checks only that the change was decided for
-//! the current state and keeps the limits.
+//! All replicas must have the same queues, and the queues must fit into memory and into a checkpoint. The
+//! leader decides every change. Apply reads no record, setting or clock. It checks only that the change was
+//! decided for the current state, and that it keeps the limits.
 //!
-//! A leader lets a tenant use half of what the others leave. Its queues decide at the same time, so together they could take
-//! more. Apply refuses growth beyond three quarters. A restore may use all, because it may return the largest tenant last.
+//! Each queue counts for a *tenant*: the client that has subscribed, or the share group itself if an
+//! administrator has. One tenant must not take all space. So a leader lets a tenant use half of what the
+//! other tenants leave. The queues of a tenant decide at the same time, so together they could take more.
+//! Apply therefore refuses growth beyond three quarters of what the others leave. A restore from a backup may
+//! use all space, because it may restore the largest tenant last.
 //!
 //! Not here: the decisions (`tidelog-broker`), and which queues should exist (`super::share_groups`).
 
@@ -14,13 +19,13 @@ use tidelog_engine::seeded;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, TimestampMs};
 
-use super::command::{Opening, QueueChange, QueueCommand, QueueKey};
+use super::command::{QueueChange, QueueCommand, QueueKey, QueueOpening};
 use super::filters::{Filter, FilterHistory};
 use super::queue::{EMPTY_WEIGHT, Queue, Weight};
 use super::refusal::QueueRefusal;
 use crate::command::Owner;
 use crate::outcome::Outcome;
-use crate::shared::Shared;
+use crate::shared::SharedState;
 
 /// The limit for each part of the [`Weight`] of a raft group. A unit needs about 100 bytes of memory and 35 in a checkpoint.
 pub const QUEUE_WEIGHT_MAX: usize = 1 << 20;
@@ -39,8 +44,9 @@ pub struct Queues {
 }
 
 impl QueueKey {
-    /// The queue of no group. It only remembers which records of `log` the deleted and the reset queues had skipped.
-    /// It holds none itself: a queue either reaches such a record, or holds it from the moment that it leaves it out.
+    /// A queue that belongs to no share group. It only remembers which records of `log` the deleted and the
+    /// reset queues had skipped. It keeps none of them from retention itself. A later queue either reads such
+    /// a record, or begins behind it and then keeps it.
     #[must_use]
     pub const fn of_forgotten(log: LogId) -> Self {
         Self { log, queue: QueueId(u64::MAX) }
@@ -87,9 +93,9 @@ impl Queues {
         let applied = match command {
             QueueCommand::Open { queue, starts, replaces, time, filter } => {
                 // A log that is not open gets no queue. One that opens later begins at its first record.
-                let within = |(log, opening): (LogId, Opening)| {
+                let within = |(log, opening): (LogId, QueueOpening)| {
                     let end = opening.unseen.end.min(end_of(log)?);
-                    Some((log, Opening { unseen: opening.unseen.start.min(end)..end, ..opening }))
+                    Some((log, QueueOpening { unseen: opening.unseen.start.min(end)..end, ..opening }))
                 };
                 let starts = starts.into_iter().filter_map(within).collect();
                 self.open(at, time, queue, starts, replaces, filter.as_ref())
@@ -101,6 +107,7 @@ impl Queues {
                 Ok(())
             }
         };
+        self.assert_consistent();
         applied.map_or_else(Outcome::from, |()| Outcome::QueuesChanged { revision: at })
     }
 
@@ -109,7 +116,7 @@ impl Queues {
         at: RaftIndex,
         time: TimestampMs,
         queue: QueueId,
-        starts: BTreeMap<LogId, Opening>,
+        starts: BTreeMap<LogId, QueueOpening>,
         replaces: bool,
         filter: Option<&Filter>,
     ) -> Result<(), QueueRefusal> {
@@ -126,7 +133,7 @@ impl Queues {
             return Err(QueueRefusal::Full);
         }
 
-        for (log, Opening { unseen, goal_sum }) in starts {
+        for (log, QueueOpening { unseen, goal_sum }) in starts {
             let key = QueueKey { log, queue };
             if !replaces && self.all.contains_key(&key) {
                 continue;
@@ -158,12 +165,14 @@ impl Queues {
             }
 
             if replaces {
-                // It has no delayed record, so its history has space.
-                new.hold_skipped(&FilterHistory { applied: [(reached, filter.cloned())].into() }, unseen.end);
+                let jumped_over = FilterHistory { applied: [(reached, filter.cloned())].into() };
+                let fits = new.hold_skipped(&jumped_over, unseen.end);
+                debug_assert!(fits, "a queue without delayed records has space in its history");
             }
             if let Some(mut forgotten) = self.all.get(&QueueKey::of_forgotten(log)).cloned() {
                 forgotten.release_skipped(finished);
-                new.hold_skipped(&forgotten.filters, forgotten.progress.next);
+                let fits = new.hold_skipped(&forgotten.filters, forgotten.progress.next);
+                debug_assert!(fits, "a queue without delayed records has space in its history");
             }
             self.put(key, Some(new));
         }
@@ -181,13 +190,14 @@ impl Queues {
         let end = earlier.as_ref().map_or(Offset::ZERO, |queue| queue.progress.next).max(old.progress.next);
         let mut all = Queue::at(end, TimestampMs::ZERO);
         for queue in earlier.iter().chain([old]) {
-            // It has no delayed record, so its history has space.
-            all.hold_skipped(&queue.filters, queue.progress.next);
+            let fits = all.hold_skipped(&queue.filters, queue.progress.next);
+            debug_assert!(fits, "a queue without delayed records has space in its history");
         }
         self.put(key, Some(all));
     }
 
-    /// Deletes a queue. The one that has begun last holds the skipped records before its start. All queues see the later ones.
+    /// Deletes a queue. Its skipped records must stay in the log. So the queue with the highest first offset
+    /// keeps those before that offset. All queues read the later records themselves.
     fn delete(&mut self, at: RaftIndex, key: QueueKey) {
         let Some(old) = self.take(key) else { return };
         self.remember_skipped(key.log, &old);
@@ -223,7 +233,12 @@ impl Queues {
         self.admit(known, change.progress.tenant, after, |left| left / 4 * 3)?;
 
         let mut queue = self.take(key).unwrap_or(new);
+        debug_assert_eq!(
+            queue.revision, change.revision,
+            "a change applies to the state that it was decided for"
+        );
         queue.change(at, change);
+        debug_assert_eq!(queue.weight(), after, "the limits were checked for the weight that the queue gets");
         self.put(key, Some(queue));
         Ok(())
     }
@@ -245,6 +260,7 @@ impl Queues {
             queue.weight_after(&change, end.ok_or(QueueRefusal::Stale)?).ok_or(QueueRefusal::Invalid)?;
         self.admit(known, change.progress.tenant, after, |left| left)?;
         queue.change(at, change);
+        debug_assert_eq!(queue.weight(), after, "the limits were checked for the weight that the queue gets");
         self.put(key, Some(queue));
         Ok(())
     }
@@ -272,6 +288,22 @@ impl Queues {
         let has_place = known.is_some() || self.all.len() < 2 * OPENED_MAX;
         let is_admitted = has_place && fits(|weight| weight.unfinished) && fits(|weight| weight.dead_letters);
         if is_admitted { Ok(()) } else { Err(QueueRefusal::Full) }
+    }
+
+    /// Adds up the weights again, in builds with debug assertions and with few queues.
+    fn assert_consistent(&self) {
+        if self.all.len() <= 64 {
+            debug_assert_eq!(
+                self.all.values().fold(Weight::default(), |sum, queue| sum + queue.weight()),
+                self.weight,
+                "each queue is counted once"
+            );
+            debug_assert_eq!(
+                self.tenants.values().fold(Weight::default(), |sum, weight| sum + *weight),
+                self.weight,
+                "each queue counts for one tenant"
+            );
+        }
     }
 
     fn take(&mut self, key: QueueKey) -> Option<Queue> {
@@ -327,7 +359,7 @@ impl Field for Queues {
 }
 
 /// The queues of one raft group.
-pub type SharedQueues = Shared<Queues>;
+pub type SharedQueues = SharedState<Queues>;
 
 #[cfg(test)]
 mod tests {
@@ -335,7 +367,9 @@ mod tests {
 
     use super::*;
     use crate::checkpoint::data::DataState;
-    use crate::queues::command::{DeadLetter, Failure, Holder, Outbox, Progress, RecordState, Unfinished};
+    use crate::queues::command::{
+        DeadLetter, Failure, Holder, Outbox, Progress, RecordState, UnfinishedRecord,
+    };
 
     const KEY: QueueKey =
         QueueKey { log: LogId { generation: Generation(4), partition: Partition(1) }, queue: QueueId(6) };
@@ -347,8 +381,8 @@ mod tests {
         queues.apply(RaftIndex(index), command, |_| Some(Offset(100_000)))
     }
 
-    fn at(start: u64) -> Opening {
-        Opening { unseen: Offset(start)..Offset(start), goal_sum: 0 }
+    fn at(start: u64) -> QueueOpening {
+        QueueOpening { unseen: Offset(start)..Offset(start), goal_sum: 0 }
     }
 
     fn open(start: u64, replaces: bool) -> QueueCommand {
@@ -363,7 +397,7 @@ mod tests {
 
     /// Gives the records below `next`, from `from` on, this state.
     fn change(revision: u64, from: u64, next: u64, state: Option<RecordState>) -> QueueCommand {
-        let record = state.map(|state| Unfinished {
+        let record = state.map(|state| UnfinishedRecord {
             state,
             deliveries: 1,
             failures: 0,

@@ -1,11 +1,16 @@
-//! Applies a split: moves logs with their producers, cursors, queues and open transactions into the first checkpoint of the child.
+//! Applies a *split*, by which a raft group (the *parent*) gives logs to a new raft group (the *child*).
 //!
-//! Consumer groups and transactional ids stay with the parent. The next checkpoint of the parent stores that of the child first.
-//! So after any crash, the disk has either that checkpoint, or the parent applies the split again.
+//! The logs move into the first checkpoint of the child, with their producers, cursors, queues and open
+//! transactions. Consumer groups and transactional ids stay with the parent.
+//!
+//! A crash must not leave a log that neither raft group has. So the node writes the checkpoint of the child
+//! before the next checkpoint of the parent. After any crash, either the disk has the checkpoint of the
+//! child, or the parent applies the split again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidelog_engine::log::SyncJob;
 use tidelog_engine::replica::{Checkpoint, EntryId, Members, Pin};
 use tidelog_engine::seeded;
@@ -13,29 +18,37 @@ use tidelog_wire::ids::LogId;
 
 use super::{Split, SplitPlan, first_entry};
 use crate::checkpoint::data::DataState;
+use crate::logs::OwnedProducers;
 use crate::machine::data::DataMachine;
 use crate::machine::error::ApplyError;
 use crate::outcome::Outcome;
 
 /// The first checkpoint of a child, until it is durable. Clones share it, so it is never stored again once the child may run.
 #[derive(Clone, Debug)]
-pub(crate) struct FirstCheckpoint(Arc<Mutex<Option<Unstored>>>);
+pub(crate) struct FirstCheckpoint(Arc<Mutex<Option<PendingCheckpoint>>>);
 
+/// The first checkpoint of a child and the syncs that it needs, until it is stored.
 #[derive(Debug)]
-struct Unstored {
+struct PendingCheckpoint {
     checkpoint: Checkpoint,
     syncs: Vec<(LogId, SyncJob)>,
     _pin: Pin,
 }
 
 impl FirstCheckpoint {
+    /// Whether the checkpoint is durable. The `store` of [`FirstCheckpoint::store_once`] must not call this for
+    /// the same child.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.0.lock().is_none()
+    }
+
     /// Calls `store` with the checkpoint and the syncs that it needs, unless an earlier call has succeeded.
     pub(crate) fn store_once(
         &self,
         store: impl FnOnce(&Checkpoint, &[(LogId, SyncJob)]) -> Result<(), ApplyError>,
     ) -> Result<(), ApplyError> {
-        let mut unstored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(Unstored { checkpoint, syncs, .. }) = &*unstored {
+        let mut unstored = self.0.lock();
+        if let Some(PendingCheckpoint { checkpoint, syncs, .. }) = &*unstored {
             store(checkpoint, syncs)?;
         }
         *unstored = None;
@@ -71,6 +84,7 @@ impl DataMachine {
 
         let (mut logs, mut syncs) = self.checkpoint();
         logs.retain(|log| plan.logs.contains(&log.log));
+        debug_assert_eq!(logs.len(), plan.logs.len(), "the child gets each log of the split");
         syncs.retain(|(log, sync)| plan.logs.contains(log) && !sync.is_empty());
 
         let checkpoint = Checkpoint {
@@ -84,13 +98,18 @@ impl DataMachine {
         };
 
         let pin = self.engine.pin_checkpoint(&checkpoint);
-        let unstored = Unstored { checkpoint, syncs, _pin: pin };
+        let unstored = PendingCheckpoint { checkpoint, syncs, _pin: pin };
         self.children.push(FirstCheckpoint(Arc::new(Mutex::new(Some(unstored)))));
         Ok(Outcome::GroupSplit { child: plan.child })
     }
 
     /// Closes `logs` and keeps their files. Returns all state that belongs to them.
     fn split_off(&mut self, at: EntryId, logs: &BTreeSet<LogId>) -> Result<DataState, ApplyError> {
+        let producers = self.producers.count();
+        let queues = self.queues.read(|queues| queues.all().len());
+        let keys = self.keys.count();
+        let cursors = self.cursors;
+
         let mut state = self.state().into_child(logs);
         for log in logs {
             self.release(at, *log)?;
@@ -105,6 +124,27 @@ impl DataMachine {
         if seeded!(SplitWithoutQueues) {
             state.queues.retain(|_| false);
         }
+
+        debug_assert_eq!(
+            self.producers.count() + state.producers.values().map(OwnedProducers::count).sum::<usize>(),
+            producers,
+            "each producer is in the parent or in the child"
+        );
+        debug_assert_eq!(
+            self.queues.read(|kept| kept.all().len()) + state.queues.all().len(),
+            queues,
+            "each queue is in the parent or in the child"
+        );
+        debug_assert_eq!(
+            self.keys.count() + state.keys.count(),
+            keys,
+            "each idempotency key is in the parent or in the child"
+        );
+        debug_assert_eq!(
+            self.cursors + state.marks.values().map(|marks| marks.cursors.len()).sum::<usize>(),
+            cursors,
+            "each cursor is in the parent or in the child"
+        );
         Ok(state)
     }
 }

@@ -1,7 +1,10 @@
-//! Splits in the catalogue: the planned ones, and the parent of each child.
+//! Splits in the catalogue (the cluster's metadata): the planned splits, and the parent of each child. In a
+//! *split*, a raft group (the *parent*) gives some of its logs to a new raft group (the *child*).
 //!
-//! Between plan and report, the catalogue does not know which group has the logs. So it takes no report about the logs of the
-//! parent, and keeps all its replicas: each may be a voter of the child.
+//! The catalogue plans a split, the parent applies it, and the leader of the parent then reports it. Between
+//! the plan and that report, the catalogue does not know whether the parent or the child has the logs. So
+//! during that time it ignores reports that the parent has opened or closed logs. It also keeps all replicas
+//! of the parent, because each replica may be a voter of the child.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +14,7 @@ use tidelog_wire::ids::{GroupId, LogId, ReplicaId};
 
 use super::{Split, SplitPlan};
 use crate::channels::ChannelState;
-use crate::cluster::{GROUPS_MAX, GroupPlacement, Replica, ReportedMembers, Want};
+use crate::cluster::{GROUPS_MAX, GroupPlacement, Replica, ReportedMembers, WantedRole};
 use crate::command::items;
 use crate::machine::catalogue::{Catalogue, count, next_id};
 use crate::outcome::{Outcome, Refusal};
@@ -107,6 +110,10 @@ impl Catalogue {
         }
 
         self.next_group = GroupId(next_id(plan.child.get(), "group ids")?);
+        debug_assert!(
+            !self.groups.contains_key(&plan.child),
+            "the child of a planned split is a new raft group"
+        );
         self.lineage.planned.insert(group, plan);
         Ok(Outcome::Noted)
     }
@@ -140,9 +147,15 @@ impl Catalogue {
             self.prefer_leaders([(child, leader)].into());
         }
 
+        let logs_before = self.load.get(&group).copied();
         for log in &split.plan.logs {
             self.move_log(*log, group, child);
         }
+        debug_assert_eq!(
+            self.load.get(&group).zip(self.load.get(&child)).map(|(kept, given)| kept + given),
+            logs_before,
+            "a split neither adds nor drops a log"
+        );
         Ok(Outcome::GroupCreated { group: child })
     }
 
@@ -151,8 +164,10 @@ impl Catalogue {
         let mut replicas = BTreeMap::new();
         for (id, replica) in parent.replicas.iter().filter(|(id, _)| split.voters.contains_key(id)) {
             let is_lost = self.is_lost(group, *id);
-            replicas
-                .insert(*id, Replica { want: if is_lost { replica.want } else { Want::Voter }, ..*replica });
+            replicas.insert(
+                *id,
+                Replica { want: if is_lost { replica.want } else { WantedRole::Voter }, ..*replica },
+            );
             replicas
                 .extend(parent.on(replica.node).filter(|_| is_lost).map(|(id, successor)| (id, *successor)));
         }
@@ -188,7 +203,8 @@ impl Catalogue {
             self.pending_reports.entry(child).or_default().insert(log.generation);
             if !channel.groups.contains(&parent) {
                 let state = channel.state;
-                self.record_report(parent, log.generation, state);
+                let was_last = self.record_report(parent, log.generation, state);
+                debug_assert!(!was_last, "the channel still waits for the report of the child");
             }
         }
     }

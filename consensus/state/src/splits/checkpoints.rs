@@ -1,7 +1,13 @@
-//! Makes checkpoints of different ages agree about splits, for an unsafe recovery, a restore and an import.
+//! Makes checkpoints of different ages agree about splits, for a recovery, a restore and an import. In a
+//! *split*, a raft group (the *parent*) gives some of its logs to a new raft group.
 //!
-//! No split is undone. If the catalogue is behind, it learns the splits of the checkpoints ([`Catalogue::learn_splits`]). If the
-//! checkpoint of a parent is behind, it is split as it is ([`split_checkpoint`]).
+//! Raft groups take their checkpoints at different moments. So one checkpoint may be from before a split and
+//! another from after it, and they disagree on which raft group has a log.
+//!
+//! The newer state always wins, because no split is undone. If the catalogue (the cluster's metadata) is
+//! behind, it learns the splits of the checkpoints ([`Catalogue::learn_splits`]). If the checkpoint of a
+//! parent is behind, the logs are taken out of that older checkpoint, as a checkpoint of the new raft group
+//! ([`split_checkpoint`]).
 //!
 //! Not here: which of the results a node may run (`tidelog_node::unsafe_recovery`).
 

@@ -1,23 +1,28 @@
-//! Applies the commands of transactions, as their coordinator and as a participant.
+//! Applies the commands of transactions, as their *coordinator* (the raft group that decides them) and as a
+//! *participant* (a raft group with their records or offsets).
 //!
-//! A `Finish` writes to several logs, and the disk may be full after some of them. The entry is then applied again, also
-//! from a checkpoint that was taken in between. That is safe, because each log has either ended the transaction or not,
-//! and all other state changes only after the last write.
+//! A `Finish` carries out the decision. It writes a control batch (the commit or abort marker) to each log of
+//! a transaction, and the disk may be full after some of these writes. The entry is then applied again,
+//! perhaps from a checkpoint that was taken in between.
 //!
-//! Not here: the rules of the coordinator ([`super::coordinator`]) and of permits ([`super::participant`]).
+//! That is safe for two reasons. A log that has its control batch has no open transaction of the producer, so
+//! it gets no second control batch. And all other state changes only after the last write.
+//!
+//! Not here: the rules of the coordinator ([`super::coordinator`]) and of participants
+//! ([`super::participant`]).
 
 use tidelog_engine::log::AppendStamp;
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::seeded;
 use tidelog_engine::transactions::OPEN_TRANSACTIONS_MAX;
-use tidelog_wire::ids::{LeaderEpoch, LogId, ProducerId, TimestampMs};
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 
-use super::command::{Decision, Permit, TRANSACTION_LOGS_MAX, TransactionCommand};
-use super::coordinator::{Next, Phase, opening};
+use super::command::{Decision, EndRule, Permit, TRANSACTION_LOGS_MAX, TransactionCommand};
+use super::coordinator::{NextIdState, Phase, opening};
 use super::refusal::TransactionRefusal;
 use crate::groups::ConsumerOffset;
-use crate::logs::{Append, Candidate, GroupProducers, Judged, Source, judge, records_checksum};
+use crate::logs::{Append, BatchVerdict, Candidate, GroupProducers, Source, judge, records_checksum};
 use crate::machine::data::{DataMachine, OpenedLog, leader_epoch};
 use crate::machine::error::ApplyError;
 use crate::outcome::{Outcome, Refusal};
@@ -42,6 +47,10 @@ impl DataMachine {
                         state.coordinator.create(&id, owner.as_ref(), named, spare, timeout_ms)
                     }),
                 };
+                debug_assert!(
+                    next.iter().all(|next| next.previous == named),
+                    "only the run that has asked for the new epoch may learn it"
+                );
                 (next.map(|next| next.owned_by(owner)), id)
             }
             TransactionCommand::Join { id, producer, joined, time } => {
@@ -54,7 +63,22 @@ impl DataMachine {
                 if let Some(producer) = repeated.filter(|_| end == TransactionEnd::Committed) {
                     return Ok(Outcome::Transactional { producer, open: None });
                 }
-                (known(&id).and_then(|known| known.end(producer, end, rule, spare, time)), id)
+
+                let next = known(&id).and_then(|known| known.end(producer, end, rule, spare, time));
+                debug_assert!(
+                    next.iter().all(|next| next.last == Some(end)),
+                    "a producer gets a confirmation only for the end that was decided"
+                );
+                debug_assert!(
+                    next.is_err()
+                        || rule == EndRule::ByEpoch
+                        || known(&id)
+                            .ok()
+                            .and_then(|known| known.phase.open())
+                            .is_none_or(|open| rule == EndRule::ByNumber(Some(open))),
+                    "an end by number decides only the transaction that it names"
+                );
+                (next, id)
             }
             TransactionCommand::Abort { id, number, spare, time } => {
                 (known(&id).and_then(|known| known.abort(number, spare, time)), id)
@@ -83,8 +107,9 @@ impl DataMachine {
         self.change_id(at, id, next)
     }
 
-    /// Stores the next state of a transactional id. Finishes this group's own part of a decided transaction first.
-    fn change_id(&mut self, at: EntryId, id: String, next: Next) -> Result<Outcome, ApplyError> {
+    /// Stores the next state of a transactional id. Finishes this raft group's own part of a decided
+    /// transaction first.
+    fn change_id(&mut self, at: EntryId, id: String, next: NextIdState) -> Result<Outcome, ApplyError> {
         let mut next =
             match next.and_then(|next| self.transactions.read(|state| state.coordinator.admit(&id, next))) {
                 Ok(next) => next,
@@ -109,7 +134,8 @@ impl DataMachine {
         Ok(outcome)
     }
 
-    /// Ends this group's part of a transaction. A part of an older one is aborted, and one of a newer one stays.
+    /// Ends this raft group's part of a transaction. A part of an older one is aborted, and one of a newer
+    /// one stays.
     fn finish(&mut self, at: EntryId, decision: Decision) -> Result<(), ApplyError> {
         let Decision { number, producer, time, .. } = decision;
         let part = self.transactions.read(|state| state.participant.parts().get(&producer).cloned());
@@ -120,6 +146,11 @@ impl DataMachine {
 
         if let Some(part) = part.filter(|part| part.transaction.number <= number) {
             let end = if part.transaction.number == number { decision.end } else { TransactionEnd::Aborted };
+            debug_assert!(
+                part.transaction.number == decision.number
+                    || part.transaction.number < decision.number && end == TransactionEnd::Aborted,
+                "a decision commits only its own transaction, and ends no newer transaction"
+            );
             for log in part.logs.into_keys() {
                 self.write_control(at, log, producer, end, time)?;
             }
@@ -154,7 +185,8 @@ impl DataMachine {
         self.write_control(at, log, producer, end, time).map(|()| Outcome::TransactionsChanged)
     }
 
-    /// The entry of `log` in the part of `producer`. `None` if no part has the log.
+    /// The checksum of the first batch that the open transaction of `producer` has in `log`. `Some(None)` if
+    /// no checksum was needed. `None` if no transaction of this cluster is open there for the producer.
     pub(crate) fn first_checksum(&self, log: LogId, producer: ProducerId) -> Option<Option<u32>> {
         self.transactions.read(|state| state.participant.parts().get(&producer)?.logs.get(&log).copied())
     }
@@ -188,7 +220,12 @@ impl DataMachine {
             &mut self.to_sync,
             &mut self.producers,
             &mut Vec::new(),
-        )
+        )?;
+        debug_assert!(
+            opened.writer.transactions(|known| !known.open().contains_key(&producer)),
+            "a control batch ends the transaction of its producer"
+        );
+        Ok(())
     }
 
     /// Checks a permit. Aborts an older transaction of its producer, so that the two never merge.
@@ -218,8 +255,8 @@ impl DataMachine {
         let transaction = &permit.transaction;
         let Some(opened) = self.logs.get(&log) else { return Ok(self.not_open(log)) };
         let next = match judge(append, self.group, log, opened.writer.config(), Source::Transaction)? {
-            Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
-            Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
+            BatchVerdict::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
+            BatchVerdict::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
         let producer = transaction.producer;
 
@@ -253,11 +290,21 @@ impl DataMachine {
         if let Some(known) =
             opened.known_in_transaction(log, &self.producers, &next, resumes, first_checksum.flatten())
         {
+            if let Outcome::Appended { base_offset, .. } = known {
+                debug_assert!(
+                    opened.first_open_offset(producer.id).is_some_and(|first| first <= base_offset),
+                    "a batch is a duplicate only of a batch in its own transaction"
+                );
+            }
             return Ok(known);
         }
 
         let checksum = permit.follows_abort.then(|| records_checksum(&next.batch));
         let outcome = self.append_one(log, next)?;
+        debug_assert!(
+            self.logs.get(&log).and_then(|opened| opened.first_open_offset(producer.id)).is_some(),
+            "the log holds the records of an open transaction back"
+        );
         self.transactions.change(|state| {
             state.participant.open(transaction).logs.entry(log).or_insert(checksum);
         });
@@ -286,6 +333,11 @@ impl DataMachine {
 }
 
 impl OpenedLog {
+    /// The first offset of the open transaction of `producer` in this log.
+    fn first_open_offset(&self, producer: ProducerId) -> Option<Offset> {
+        self.writer.transactions(|known| known.open().get(&producer).map(|open| open.first))
+    }
+
     /// The outcome for a batch of a transaction that must not be appended.
     ///
     /// Some clients use a sequence number again after an abort. So a batch is a duplicate only of one in its own
@@ -305,7 +357,7 @@ impl OpenedLog {
             return Some(known);
         }
 
-        let first = self.writer.transactions(|known| known.open().get(&producer.id).map(|open| open.first));
+        let first = self.first_open_offset(producer.id);
         let is_same = first_checksum.is_none_or(|checksum| checksum == records_checksum(&next.batch));
         if first.is_some_and(|first| first < base_offset || first == base_offset && is_same) {
             return Some(known);

@@ -1,7 +1,9 @@
-//! Commands of transactions. `docs/applications/transactions.md` describes how they work together.
+//! Commands of transactions. `docs/design/transactions.md` describes how they work together.
 //!
-//! Each of them can be repeated without a further effect, except for an `Init` without a named producer. That only
-//! raises the epoch again.
+//! Clients and leaders repeat a command if they get no answer. So a repeated command has no further effect.
+//! There are two exceptions. An `Init` that does not name the current producer id and epoch raises the epoch
+//! again. And a `Join` that arrives after the end of its transaction opens a new transaction, if the epoch is
+//! still the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +36,7 @@ encode_enum! {
             time: TimestampMs,
         } since 2,
         /// Adds logs and consumer groups to the open transaction of `id`. Opens one if there is none.
-        2 = Join { id: String, producer: ProducerEpoch, joined: Joined, time: TimestampMs } since 2,
+        2 = Join { id: String, producer: ProducerEpoch, joined: TransactionScope, time: TimestampMs } since 2,
         /// The decision of the producer. The coordinator finishes its own part in the same entry.
         3 = End {
             id: String,
@@ -48,13 +50,14 @@ encode_enum! {
         4 = Abort { id: String, number: u64, spare: Option<ProducerId>, time: TimestampMs } since 2,
         /// All participants have finished the transaction `number` of `id`.
         5 = Done { id: String, number: u64 } since 2,
-        /// Carries out a decision in the logs and offsets of this group. Never refused.
+        /// Carries out a decision in the logs and offsets of this raft group. Never refused.
         6 = Finish(decision: Decision) since 2,
         /// Ends a transaction that a restore has copied into `log`. It has no coordinator here.
         7 = EndCopied { log: LogId, producer: ProducerId, end: TransactionEnd, time: TimestampMs } since 2,
         /// Counts hours, and removes the ids that were idle for `hours_kept`. The number `hour` never decreases.
         8 = Age { hour: u64, hours_kept: u32 } since 2,
-        /// Refuses commits until the `Release` with the same token. A backup copies the state of all groups meanwhile.
+        /// Refuses commits until the `Release` with the same token. A backup copies the state of all raft
+        /// groups meanwhile.
         9 = Hold { token: u64 } since 2,
         /// Ends a `Hold`. Refused if that has ended before.
         10 = Release { token: u64 } since 2,
@@ -74,7 +77,7 @@ encode_enum! {
 
 /// Logs and consumer groups of a transaction, each with the raft group that stores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Joined {
+pub struct TransactionScope {
     /// The logs. A split may have given one to a child of its raft group, before or after it joined.
     pub logs: BTreeMap<LogId, GroupId>,
     /// The consumer groups, by name.
@@ -127,13 +130,13 @@ pub struct Decision {
 }
 
 encode_struct! {
-    Joined { logs: map TRANSACTION_LOGS_MAX, consumers: map TRANSACTION_LOGS_MAX }
+    TransactionScope { logs: map TRANSACTION_LOGS_MAX, consumers: map TRANSACTION_LOGS_MAX }
     Transaction { id, producer, coordinator, number, timeout_ms, opened }
     Permit { transaction, follows_abort, confirmed_at }
     Decision { coordinator, number, producer, end, time }
 }
 
-impl Joined {
+impl TransactionScope {
     /// The number of logs and consumer groups.
     #[must_use]
     pub fn count(&self) -> usize {

@@ -1,20 +1,30 @@
 //! The transactional ids whose coordinator is this raft group. The coordinator decides their transactions.
 //!
+//! All *participants* of a transaction (the raft groups with its records or offsets) must get the same
+//! decision, also after retries, timeouts and failovers. So each id goes through these phases, as in
+//! [KIP-98](https://cwiki.apache.org/confluence/display/KAFKA/KIP-98+-+Exactly+Once+Delivery+and+Transactional+Messaging):
+//!
 //! ```text
 //!        Join            End, Abort, Init              Done
 //! Idle --------> Open ----------------------> Ending --------> Idle
 //! ```
-//! The entry that leaves `Open` is the decision. It never changes, and the next transaction opens only after every
-//! participant has finished this one. So a participant that asks about an older number may abort what it has left.
+//! The entry that leaves `Open` is the decision. The decision never changes, and the next transaction opens
+//! only after every participant has finished this transaction. Transactions have rising numbers. So if a
+//! participant still has records of an older number than the current one, no commit is waiting for them, and
+//! it may abort them.
 //!
-//! A command first computes the next state of its id, and the machine stores that afterwards. In between, it writes
-//! control batches. If that fails, the coordinator has not changed, and the entry can be applied again.
+//! A command first computes the next state of its id. The machine then writes control batches, and stores
+//! that state last. If a write fails, the coordinator has not changed, and the entry can be applied again.
 //!
-//! **Ids are cheap.** An idle id expires by counted hours, as a consumer group does. The ids of a principal get three
-//! quarters of the space that the others leave. Beyond that, each new id evicts older ones: those of a larger principal
-//! that have been idle for an hour, or else its own. So no principal evicts an id that another one uses.
+//! **Ids are cheap.** Clients may invent ever new ids, so the table is bounded. An idle id expires after some
+//! hours, which the leader counts with entries, because apply has no clock. The ids of a *principal* (a user
+//! or a certificate) get three quarters of the space that the other principals leave. Beyond that share, each
+//! new id evicts older ids: the ids of a principal with more ids, if they have been idle for an hour, or else
+//! idle ids of its own principal. If there are none, the new id is refused. So no principal evicts an id that
+//! another principal uses.
 //!
-//! **Open transactions cannot be evicted, and evict nothing.** They have a space of their own, with the same shares.
+//! **Open transactions cannot be evicted, and evict nothing.** They have a limit of their own, which the
+//! principals share in the same way. A transaction that does not fit is refused.
 //!
 //! **A fenced producer stays fenced** when its id is removed: see [`super::former_ids`].
 //!
@@ -29,7 +39,7 @@ use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, Ti
 use tidelog_wire::records::TransactionEnd;
 use tidelog_wire::{encode_enum, encode_struct};
 
-use super::command::{Decision, EndRule, Joined, TRANSACTION_LOGS_MAX, Transaction};
+use super::command::{Decision, EndRule, TRANSACTION_LOGS_MAX, Transaction, TransactionScope};
 use super::former_ids::{FormerIds, LastRun};
 use super::refusal::TransactionRefusal;
 use crate::machine::table_sizes::{COORDINATOR_BYTES_MAX, TableSizes, share};
@@ -45,7 +55,7 @@ const HOLDS_MAX: usize = 16;
 
 /// The state of one transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Transactional {
+pub struct TransactionalIdState {
     /// The principal that has begun the current run. `None` for administrators, which count as one.
     pub owner: Option<Principal>,
     /// The current run of its producer.
@@ -72,21 +82,30 @@ encode_enum! {
         /// There is none.
         1 = Idle,
         /// It is not decided.
-        2 = Open { transaction: Box<Transaction>, joined: Joined },
+        2 = Open { transaction: Box<Transaction>, joined: TransactionScope },
         /// It is decided, and some participants may not have finished it.
-        3 = Ending { transaction: Box<Transaction>, joined: Joined, decision: Decision },
+        3 = Ending { transaction: Box<Transaction>, joined: TransactionScope, decision: Decision },
     }
 }
 
-encode_struct!(Transactional { owner, producer, previous, timeout_ms, phase, last, aborted_in, active });
+encode_struct!(TransactionalIdState {
+    owner,
+    producer,
+    previous,
+    timeout_ms,
+    phase,
+    last,
+    aborted_in,
+    active
+});
 
 /// The next state of an id, or the reason why it keeps its state.
-pub(super) type Next = Result<Transactional, TransactionRefusal>;
+pub(super) type NextIdState = Result<TransactionalIdState, TransactionRefusal>;
 
 impl Phase {
     /// The transaction and what has joined it, unless the id is idle.
     #[must_use]
-    pub fn transaction(&self) -> Option<(&Transaction, &Joined)> {
+    pub fn transaction(&self) -> Option<(&Transaction, &TransactionScope)> {
         match self {
             Self::Idle => None,
             Self::Open { transaction, joined } | Self::Ending { transaction, joined, .. } => {
@@ -105,7 +124,7 @@ impl Phase {
     }
 }
 
-impl Transactional {
+impl TransactionalIdState {
     /// Checks that `producer` is the current run.
     ///
     /// # Errors
@@ -127,7 +146,7 @@ impl Transactional {
     }
 
     /// A new id. If its producer has named a `previous` run, it may repeat that request.
-    fn new(spare: Option<ProducerId>, previous: Option<ProducerEpoch>, timeout_ms: u32) -> Next {
+    fn new(spare: Option<ProducerId>, previous: Option<ProducerEpoch>, timeout_ms: u32) -> NextIdState {
         let producer = ProducerEpoch { id: spare.ok_or(TransactionRefusal::NeedsProducerId)?, epoch: 0 };
         let aborted_in = Some(BTreeSet::new());
         let active = (0, RaftIndex::ZERO);
@@ -145,7 +164,7 @@ impl Transactional {
         timeout_ms: u32,
         spare: Option<ProducerId>,
         time: TimestampMs,
-    ) -> Next {
+    ) -> NextIdState {
         if named.is_some() && named == self.previous {
             return Ok(self);
         }
@@ -168,12 +187,13 @@ impl Transactional {
     }
 
     /// `opening` is the transaction if this entry opens one.
-    pub(super) fn join(mut self, opening: Transaction, more: Joined) -> Next {
+    pub(super) fn join(mut self, opening: Transaction, more: TransactionScope) -> NextIdState {
         self.check(opening.producer)?;
         let (transaction, mut joined) = match self.phase {
-            Phase::Idle => {
-                (Box::new(Transaction { timeout_ms: self.timeout_ms, ..opening }), Joined::default())
-            }
+            Phase::Idle => (
+                Box::new(Transaction { timeout_ms: self.timeout_ms, ..opening }),
+                TransactionScope::default(),
+            ),
             Phase::Open { transaction, joined } => (transaction, joined),
             Phase::Ending { .. } => return Err(TransactionRefusal::Ending),
         };
@@ -199,7 +219,7 @@ impl Transactional {
         rule: EndRule,
         spare: Option<ProducerId>,
         time: TimestampMs,
-    ) -> Next {
+    ) -> NextIdState {
         let repeated =
             |known: Self| if known.last == Some(end) { Ok(known) } else { Err(TransactionRefusal::OtherEnd) };
         let open = self.phase.open();
@@ -238,7 +258,7 @@ impl Transactional {
         }
     }
 
-    pub(super) fn abort(mut self, number: u64, spare: Option<ProducerId>, time: TimestampMs) -> Next {
+    pub(super) fn abort(mut self, number: u64, spare: Option<ProducerId>, time: TimestampMs) -> NextIdState {
         if self.phase.open() != Some(number) {
             return Ok(self);
         }
@@ -271,13 +291,46 @@ impl Transactional {
         self.last = Some(end);
     }
 
-    fn with_next_epoch(self, spare: Option<ProducerId>) -> Next {
+    fn with_next_epoch(self, spare: Option<ProducerId>) -> NextIdState {
         let producer = if self.producer.epoch < EPOCH_MAX {
             ProducerEpoch { epoch: self.producer.epoch + 1, ..self.producer }
         } else {
             ProducerEpoch { id: spare.ok_or(TransactionRefusal::NeedsProducerId)?, epoch: 0 }
         };
         Ok(Self { producer, previous: Some(self.producer), aborted_in: Some(BTreeSet::new()), ..self })
+    }
+
+    /// Checks that one entry may lead from the state `before` to this state, in builds with debug assertions.
+    fn assert_follows(&self, before: &Self) {
+        let was = before.producer;
+        let now = self.producer;
+        debug_assert!(
+            was.epoch >= EPOCH_MAX || now.id == was.id && (was.epoch..=was.epoch + 1).contains(&now.epoch),
+            "the epoch of a producer rises in steps of one, until the epochs are used up"
+        );
+
+        match &before.phase {
+            Phase::Idle => {
+                debug_assert!(
+                    !matches!(self.phase, Phase::Ending { .. }),
+                    "only an open transaction is decided"
+                );
+            }
+            Phase::Open { transaction, joined } => {
+                debug_assert!(
+                    self.phase.transaction().is_none_or(|(next, all)| {
+                        next.number == transaction.number && all.count() >= joined.count()
+                    }),
+                    "a transaction keeps its number and its participants until it is done"
+                );
+            }
+            Phase::Ending { .. } => {
+                debug_assert!(
+                    self.phase == before.phase || self.phase == Phase::Idle,
+                    "a decision never changes, and the next transaction waits until it is done"
+                );
+            }
+        }
     }
 
     /// The size that it counts among the ids.
@@ -297,10 +350,10 @@ impl Transactional {
 
 /// The ids of one owner.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Owned {
-    /// The idle ones by their last change.
+struct IdsOfOwner {
+    /// The idle ids, by their last change.
     idle: BTreeMap<(u64, RaftIndex), String>,
-    /// The size of all, and that of their transactions.
+    /// The size of all ids. `busy_bytes` is the size of their transactions.
     bytes: usize,
     busy_bytes: usize,
 }
@@ -310,9 +363,9 @@ struct Owned {
 pub struct Coordinator {
     hour: u64,
     holds: BTreeSet<u64>,
-    ids: BTreeMap<String, Transactional>,
+    ids: BTreeMap<String, TransactionalIdState>,
     pub(super) former: FormerIds,
-    owners: BTreeMap<Option<Principal>, Owned>,
+    owners: BTreeMap<Option<Principal>, IdsOfOwner>,
     /// The ids that are not idle.
     busy: BTreeSet<String>,
     /// The sums over all owners.
@@ -323,18 +376,18 @@ pub struct Coordinator {
 impl Coordinator {
     /// One transactional id.
     #[must_use]
-    pub fn get(&self, id: &str) -> Option<&Transactional> {
+    pub fn get(&self, id: &str) -> Option<&TransactionalIdState> {
         self.ids.get(id)
     }
 
     /// All transactional ids, by name.
     #[must_use]
-    pub const fn ids(&self) -> &BTreeMap<String, Transactional> {
+    pub const fn ids(&self) -> &BTreeMap<String, TransactionalIdState> {
         &self.ids
     }
 
     /// The ids whose transaction is open or ending.
-    pub fn busy(&self) -> impl Iterator<Item = &Transactional> {
+    pub fn busy(&self) -> impl Iterator<Item = &TransactionalIdState> {
         self.busy.iter().filter_map(|id| self.ids.get(id))
     }
 
@@ -394,14 +447,14 @@ impl Coordinator {
         named: Option<ProducerEpoch>,
         spare: Option<ProducerId>,
         timeout_ms: u32,
-    ) -> Next {
+    ) -> NextIdState {
         let may_be_fenced =
             named.is_some_and(|named| !self.former.was_last(id, named)) && !seeded!(ForgetFencing);
         if may_be_fenced {
             return Err(TransactionRefusal::Fenced);
         }
 
-        let new = Transactional::new(spare, named, timeout_ms)?;
+        let new = TransactionalIdState::new(spare, named, timeout_ms)?;
         if !self.has_space(owner, new.bytes(id)) {
             for evicted in self.evictable(owner, new.bytes(id)).ok_or(TransactionRefusal::TooManyIds)? {
                 self.forget(&evicted);
@@ -434,7 +487,7 @@ impl Coordinator {
 
     /// Checks that the transaction of `next` fits the coordinator and the share of its owner, and that no backup holds
     /// it back.
-    pub(super) fn admit(&self, id: &str, next: Transactional) -> Next {
+    pub(super) fn admit(&self, id: &str, next: TransactionalIdState) -> NextIdState {
         let known = self.ids.get(id);
         let before = known.map_or(0, |known| known.busy_bytes(id));
         let after = next.busy_bytes(id);
@@ -455,18 +508,32 @@ impl Coordinator {
     }
 
     /// Stores the state that the entry `at` has given an id.
-    pub(super) fn put(&mut self, at: RaftIndex, id: String, mut next: Transactional) {
+    pub(super) fn put(&mut self, at: RaftIndex, id: String, mut next: TransactionalIdState) {
+        if let Some(before) = self.ids.get(&id) {
+            next.assert_follows(before);
+            debug_assert!(
+                self.holds.is_empty()
+                    || before.phase.open().is_none()
+                    || next.phase.open().is_some()
+                    || next.last != Some(TransactionEnd::Committed),
+                "no transaction commits while a backup holds commits back"
+            );
+        }
+
         let has_grown = self.remove(&id).is_some_and(|known| next.bytes(&id) > known.bytes(&id));
         if has_grown && !self.has_space(next.owner.as_ref(), next.bytes(&id)) {
             // An abort is never refused. "All logs" needs no space, and only costs retries.
             next.aborted_in = None;
         }
-        self.insert(id, Transactional { active: (self.hour, at), ..next });
+        self.insert(id, TransactionalIdState { active: (self.hour, at), ..next });
+        self.assert_consistent();
     }
 
     /// Removes an idle id, and keeps its last run.
     fn forget(&mut self, id: &str) {
-        if let Some(Transactional { producer, previous, last, active: (_, at), .. }) = self.remove(id) {
+        debug_assert!(!self.busy.contains(id), "an id with an open or ending transaction is never removed");
+        if let Some(TransactionalIdState { producer, previous, last, active: (_, at), .. }) = self.remove(id)
+        {
             let has_committed = last == Some(TransactionEnd::Committed);
             self.former.insert(id, LastRun { producer, previous, at, has_committed });
         }
@@ -507,33 +574,54 @@ impl Coordinator {
         if self.holds.remove(&token) { Ok(()) } else { Err(TransactionRefusal::NotHeld) }
     }
 
-    fn insert(&mut self, id: String, state: Transactional) {
+    /// Adds up the numbers of the owners again, in builds with debug assertions and with few owners.
+    fn assert_consistent(&self) {
+        if self.owners.len() <= 64 {
+            debug_assert_eq!(
+                self.owners.values().map(|owned| owned.bytes).sum::<usize>(),
+                self.bytes,
+                "each id counts for one owner"
+            );
+            debug_assert_eq!(
+                self.owners.values().map(|owned| owned.busy_bytes).sum::<usize>(),
+                self.busy_bytes,
+                "each transaction counts for one owner"
+            );
+            debug_assert_eq!(
+                self.owners.values().map(|owned| owned.idle.len()).sum::<usize>() + self.busy.len(),
+                self.ids.len(),
+                "each id is either idle or busy"
+            );
+        }
+    }
+
+    fn insert(&mut self, id: String, state: TransactionalIdState) {
         let owned = self.owners.entry(state.owner.clone()).or_default();
         let bytes = state.bytes(&id);
-        self.bytes = self.bytes + bytes;
-        owned.bytes = owned.bytes + bytes;
+        self.bytes += bytes;
+        owned.bytes += bytes;
         if state.phase == Phase::Idle {
             owned.idle.insert(state.active, id.clone());
         } else {
             let bytes = state.busy_bytes(&id);
-            self.busy_bytes = self.busy_bytes + bytes;
-            owned.busy_bytes = owned.busy_bytes + bytes;
+            self.busy_bytes += bytes;
+            owned.busy_bytes += bytes;
             self.busy.insert(id.clone());
         }
         self.ids.insert(id, state);
     }
 
-    fn remove(&mut self, id: &str) -> Option<Transactional> {
+    fn remove(&mut self, id: &str) -> Option<TransactionalIdState> {
         let state = self.ids.remove(id)?;
         let owned = self.owners.get_mut(&state.owner)?;
         let bytes = state.bytes(id);
-        self.bytes = self.bytes - bytes;
-        owned.bytes = owned.bytes - bytes;
+        self.bytes -= bytes;
+        owned.bytes -= bytes;
 
         if self.busy.remove(id) {
             let bytes = state.busy_bytes(id);
-            self.busy_bytes = self.busy_bytes - bytes;
-            owned.busy_bytes = owned.busy_bytes - bytes;
+            self.busy_bytes -= bytes;
+            owned.busy_bytes -= bytes;
         } else {
             owned.idle.remove(&state.active);
         }

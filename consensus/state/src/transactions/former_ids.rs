@@ -1,13 +1,18 @@
-//! The last runs of the transactional ids that a coordinator has evicted or expired.
+//! The last runs of the transactional ids that a transaction coordinator has evicted or expired. A *run* is a
+//! producer id with an epoch.
 //!
-//! A producer that finds its id gone names its run, and asks for the next one. The last producer of the id does that, and
-//! so does one that it has fenced. Only an entry here proves that the producer is the last one. Without that proof, the
-//! coordinator refuses. So dropping an entry can stop a producer, but never revives one.
+//! A producer that finds its id gone names its run, and asks for the next run. The last producer of the id
+//! does that, but so does an older producer that was fenced. If the coordinator accepted the older producer,
+//! that zombie would write again, and fence its successor.
 //!
-//! An entry also confirms the repetition of the last commit. After a refusal, librdkafka would take the next run, report
-//! an abort, and have its application send the committed records again.
+//! So the coordinator remembers the last run of each removed id, and refuses every producer that this list
+//! does not prove to be the last. Dropping an item of the list can stop a producer, but never revives a
+//! fenced producer.
 //!
-//! Entries are keyed by a hash of the id. No two ids have the same run, so a collision only drops an entry.
+//! An item also confirms the repetition of the last commit. After a refusal, librdkafka would take the next
+//! run, report an abort, and have its application send the committed records again.
+//!
+//! The key of an item is a hash of the id. No two ids have the same run, so a collision only drops an item.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,6 +72,7 @@ impl FormerIds {
         }
         self.runs.insert(key(id), last);
         self.order.insert((last.at, key(id)));
+        debug_assert_eq!(self.order.len(), self.runs.len(), "each run has one place in the order of removal");
     }
 
     pub(super) fn remove(&mut self, id: &str) {

@@ -1,11 +1,16 @@
-//! The parts of open transactions that this raft group stores: records in its logs, and staged offsets.
+//! The *parts* of open transactions that this raft group stores: records in its logs, and offsets of consumer
+//! groups that count only after the commit.
 //!
-//! The leader asks the coordinator before it proposes the first batch of a log, but a `Finish` may overtake the answer.
-//! So apply checks the [`Permit`] again, against the last finished transaction of the producer.
+//! A late batch must not open a transaction that has already ended, because its coordinator (the raft group
+//! that decides it) would not end it again. Before the leader proposes the first batch for a log, it asks the
+//! coordinator for a [`Permit`], the answer that the transaction is open. But the `Finish` entry that ends
+//! the transaction here may overtake that answer. So apply checks the permit again, against the last finished
+//! transaction of the producer.
 //!
-//! That list is bounded. If the group may have dropped the transaction from it, a permit must be confirmed: the
-//! coordinator gave it after a read barrier, and after this group had applied all `Finish` entries that it has dropped.
-//! An open transaction is none of those.
+//! The list of finished transactions is bounded. If this raft group may have dropped the transaction from the
+//! list, the permit must be *confirmed*. That means that the coordinator gave it after a read barrier (so
+//! from its current state), and after this raft group had applied all `Finish` entries that it has dropped.
+//! The transaction was still open then, so none of these entries has ended it.
 //!
 //! Not here: the decision ([`super::coordinator`]), and the open transactions of each log (the engine).
 
@@ -36,8 +41,9 @@ pub struct Part {
     pub consumers: BTreeSet<String>,
 }
 
+/// The last transaction of a producer that this raft group has finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Finished {
+struct FinishedTransaction {
     coordinator: GroupId,
     number: u64,
     /// The entry that has finished it here.
@@ -46,14 +52,14 @@ struct Finished {
 
 encode_struct! {
     Part { transaction, logs: map TRANSACTION_LOGS_MAX, consumers: set TRANSACTION_LOGS_MAX }
-    Finished { coordinator, number, at }
+    FinishedTransaction { coordinator, number, at }
 }
 
 /// The transactions in which one raft group takes part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Participant {
     parts: BTreeMap<ProducerId, Part>,
-    finished: BTreeMap<ProducerId, Finished>,
+    finished: BTreeMap<ProducerId, FinishedTransaction>,
     /// `finished`, oldest first.
     order: BTreeSet<(RaftIndex, ProducerId)>,
     /// The highest number of each coordinator that was dropped from `finished`.
@@ -69,14 +75,16 @@ impl Participant {
         &self.parts
     }
 
-    /// Whether this group may have finished and forgotten the transaction. Then its permit must be confirmed.
+    /// Whether this raft group may have finished and forgotten the transaction. Then its permit must be
+    /// confirmed.
     #[must_use]
     pub fn may_have_forgotten(&self, transaction: &Transaction) -> bool {
         self.part(transaction).is_none()
             && Some(&transaction.number) <= self.dropped.get(&transaction.coordinator)
     }
 
-    /// The number of the last transaction of `producer` that this group has finished, if it remembers one.
+    /// The number of the last transaction of `producer` that this raft group has finished, if it remembers
+    /// one.
     #[must_use]
     pub fn last_finished(&self, producer: ProducerId) -> Option<u64> {
         self.finished.get(&producer).map(|finished| finished.number)
@@ -124,6 +132,16 @@ impl Participant {
 
     /// The part of a transaction that was admitted. Opens it if necessary.
     pub(super) fn open(&mut self, transaction: &Transaction) -> &mut Part {
+        debug_assert!(
+            self.part(transaction).is_some() || !self.parts.contains_key(&transaction.producer.id),
+            "two transactions of a producer never merge"
+        );
+        debug_assert!(
+            self.part(transaction).is_some()
+                || self.last_finished(transaction.producer.id) < Some(transaction.number),
+            "a finished transaction never opens again"
+        );
+
         let new =
             || Part { transaction: transaction.clone(), logs: BTreeMap::new(), consumers: BTreeSet::new() };
         self.parts.entry(transaction.producer.id).or_insert_with(new)
@@ -163,11 +181,16 @@ impl Participant {
         if self.finished.get(&producer).is_some_and(|known| known.number >= number) {
             return;
         }
-        if let Some(known) = self.finished.insert(producer, Finished { coordinator, number, at }) {
+        if let Some(known) = self.finished.insert(producer, FinishedTransaction { coordinator, number, at }) {
             self.order.remove(&(known.at, producer));
         }
 
         self.order.insert((at, producer));
+        debug_assert_eq!(
+            self.order.len(),
+            self.finished.len(),
+            "each producer has one place in the order of removal"
+        );
         if self.finished.len() > TableSizes::current().finished_kept
             && let Some((_, oldest)) = self.order.pop_first()
             && let Some(oldest) = self.finished.remove(&oldest)
@@ -188,7 +211,7 @@ impl Field for Participant {
 
     fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
         let parts = from.map("parts", PARTS_MAX)?;
-        let finished: BTreeMap<ProducerId, Finished> = from.map("finished", FINISHED_KEPT)?;
+        let finished: BTreeMap<ProducerId, FinishedTransaction> = from.map("finished", FINISHED_KEPT)?;
         let order = finished.iter().map(|(producer, finished)| (finished.at, *producer)).collect();
         Ok(Self {
             parts,

@@ -1,4 +1,4 @@
-//! Why a command of a transaction changed nothing.
+//! The reasons why a command of a transaction changed nothing. Each message tells the client what to do next.
 
 use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;

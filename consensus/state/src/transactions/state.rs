@@ -1,10 +1,13 @@
-//! The replicated state of a raft group's transactions, as apply shares it with readers on other threads.
+//! The replicated state of a raft group's transactions.
+//!
+//! A raft group is both a coordinator and a participant. This value has both roles, and apply shares it with
+//! readers on other threads.
 
 use tidelog_wire::encode_struct;
 
 use super::coordinator::Coordinator;
 use super::participant::Participant;
-use crate::shared::Shared;
+use crate::shared::SharedState;
 
 /// The two roles of a raft group in transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,4 +21,4 @@ pub struct TransactionState {
 encode_struct!(TransactionState { coordinator, participant });
 
 /// The transactions of one raft group.
-pub type SharedTransactions = Shared<TransactionState>;
+pub type SharedTransactions = SharedState<TransactionState>;

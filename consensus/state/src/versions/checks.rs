@@ -1,4 +1,8 @@
-//! Compares the apply version of a command with those that the nodes of the catalogue support.
+//! Compares the apply version that a command needs with the versions that the nodes support. An *apply
+//! version* numbers the rules by which replicas apply entries.
+//!
+//! A replica stops at a committed entry that its release cannot apply. These checks refuse a command that
+//! some node cannot apply, and a node that is too old for the cluster.
 
 use std::sync::Arc;
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidelog_wire::lengths::wide;
 
-use super::{Answer, ObjectError, ObjectInfo, Objects};
-use crate::locked;
+use super::{ObjectError, ObjectFuture, ObjectInfo, Objects};
 
 /// An object store in memory. Clones share the same objects.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +24,7 @@ impl MemoryObjects {
     }
 
     fn read(&self, name: &str, bytes_max: u64) -> Result<Bytes, ObjectError> {
-        let objects = locked(&self.objects);
+        let objects = self.objects.lock();
         let content = objects.get(name).ok_or_else(|| ObjectError::Missing { object: name.to_owned() })?;
         let len = wide(content.len());
         if len > bytes_max {
@@ -35,24 +35,24 @@ impl MemoryObjects {
 }
 
 impl Objects for MemoryObjects {
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
-        locked(&self.objects).insert(name.to_owned(), content);
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
+        self.objects.lock().insert(name.to_owned(), content);
         Box::pin(ready(Ok(())))
     }
 
-    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> ObjectFuture<'a, Bytes> {
         Box::pin(ready(self.read(name, bytes_max)))
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
-        let objects = locked(&self.objects);
+    fn list<'a>(&'a self, prefix: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
+        let objects = self.objects.lock();
         let from = objects.range(prefix.to_owned()..).take_while(|(name, _)| name.starts_with(prefix));
         let listed = from.map(|(name, content)| ObjectInfo { name: name.clone(), len: wide(content.len()) });
         Box::pin(ready(Ok(listed.collect())))
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
-        locked(&self.objects).remove(name);
+    fn delete<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
+        self.objects.lock().remove(name);
         Box::pin(ready(Ok(())))
     }
 }

@@ -1,11 +1,14 @@
-//! Downloaded ranges of segments in a local directory, up to a limit of bytes.
+//! A cache for downloaded ranges of segments, in a local directory with a limit of bytes.
 //!
-//! A replay visits its partitions in turn, so the range that was used longest ago is the one that it needs next. So the
-//! cache first evicts ranges that a reader has passed. But these keep a quarter of the space: a client may have got no
-//! answer and repeat its read, and other clients may follow.
+//! Evicting the least recently used range would not work. A consumer that replays a channel visits the
+//! partitions in turn, so it needs exactly that range next.
 //!
-//! The cache is empty after a start, and its files are never synced. Each read verifies their bytes again. If the disk
-//! fails or is full, nothing is cached, and reads still work.
+//! So the cache first evicts the ranges that a reader has already passed. But while passed ranges take at
+//! most a quarter of the space, it evicts the other ranges instead: a client may have got no answer and
+//! repeat its read, and other clients may follow it.
+//!
+//! The cache is empty after a start, and its files are never synced. Each read verifies their bytes again. If
+//! the disk fails or is full, nothing is cached, and reads still work.
 //!
 //! Not here: downloads (`super::fetching`).
 
@@ -13,14 +16,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use lru::LruCache;
+use parking_lot::Mutex;
 use tidelog_engine::storage::{EntryKind, OpenMode, Position, Storage, is_gone};
 use tidelog_wire::lengths::{narrow, wide};
 
 use crate::error::ArchiveError;
-use crate::locked;
 use crate::names::ArchivedSegment;
 
 /// Suffix of the files in the cache.
@@ -131,12 +134,12 @@ impl Cache {
 
     /// The bytes that the cache can keep: none while its disk refuses writes.
     pub(super) fn capacity(&self) -> u64 {
-        if locked(&self.state).is_failing { 0 } else { self.bytes_max }
+        if self.state.lock().is_failing { 0 } else { self.bytes_max }
     }
 
     /// The cached ranges that have some of `positions`, in order.
     pub(super) fn ranges(&self, segment: &ArchivedSegment, positions: &Range<u64>) -> Vec<Range<u64>> {
-        locked(&self.state).ranges(segment, positions)
+        self.state.lock().ranges(segment, positions)
     }
 
     /// Fills `buf` from `position` on, at most up to the end of the cached range there. Returns that range. `None` if
@@ -147,7 +150,7 @@ impl Cache {
         position: u64,
         buf: &mut [u8],
     ) -> Option<Range<u64>> {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let range = state.ranges(segment, &(position..position.saturating_add(1))).pop()?;
         let id = (*segment, range.start);
         state.unread.promote(&id);
@@ -168,7 +171,7 @@ impl Cache {
 
     /// Notes that a reader has got these `positions`. It no longer needs the ranges that end within them.
     pub(super) fn mark_passed(&self, segment: &ArchivedSegment, positions: Range<u64>) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         for range in state.ranges(segment, &positions) {
             let id = (*segment, range.start);
             if range.end <= positions.end && state.unread.pop(&id).is_some() {
@@ -183,7 +186,7 @@ impl Cache {
         let Some(file) = self.reserve(wide(bytes.len())) else { return };
         let path = self.path(file);
         let written = self.write(&path, bytes);
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let was_failing = std::mem::replace(&mut state.is_failing, written.is_err());
 
         if written.is_ok() && state.ranges(segment, &(start..start + file.len)).is_empty() {
@@ -208,7 +211,7 @@ impl Cache {
         }
         loop {
             let evicted = {
-                let mut state = locked(&self.state);
+                let mut state = self.state.lock();
                 let bytes = state.bytes.saturating_add(len);
                 if bytes <= self.bytes_max && state.files.len() < FILES_MAX {
                     state.bytes = bytes;
@@ -224,7 +227,7 @@ impl Cache {
     /// Removes the ranges that have some of `positions`.
     pub(super) fn remove(&self, segment: &ArchivedSegment, positions: &Range<u64>) {
         for range in self.ranges(segment, positions) {
-            let removed = locked(&self.state).remove(&(*segment, range.start));
+            let removed = self.state.lock().remove(&(*segment, range.start));
             if let Some(file) = removed {
                 self.unlink(file);
             }
@@ -247,7 +250,7 @@ impl Cache {
                 tracing::warn!(path = %path.display(), %error, "a file stays in the cache of archived records");
             }
             Ok(()) | Err(_) => {
-                let mut state = locked(&self.state);
+                let mut state = self.state.lock();
                 state.bytes = state.bytes.saturating_sub(file.len);
             }
         }

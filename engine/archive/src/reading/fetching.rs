@@ -1,31 +1,35 @@
-//! Downloads ranges of segments into the cache. Each range lies within one piece.
+//! Downloads ranges of segments into the cache.
 //!
-//! - **Each byte is downloaded once**, however many readers wait for it. They share one future. It stays in a list until
-//!   it ends, so a reader that gives up wastes nothing.
-//! - **A sequential reader does not wait.** While it reads a range, the next one is already on its way. Nothing here
-//!   spawns a task: a download is polled once when it begins, and again by each later read. The stores of
-//!   `crate::remote` continue by themselves in between.
-//! - **Requests and memory have limits.** Downloads ahead get only a part of them, and wait in a queue.
+//! Each request to a store costs time and money, and many readers may need the same range. Each range lies
+//! within one piece of a segment (an object with up to 8 MiB of the segment file). The rules are:
+//!
+//! - **Readers that need the same range at the same time share one download.** They wait for one future. The
+//!   future stays in a list until it ends, so a reader that gives up wastes nothing.
+//! - **A sequential reader does not wait.** While it reads a range, the next range is already downloading.
+//!   Nothing here spawns a task: a download is polled once when it begins, and again by each later read. The
+//!   stores of `crate::remote` continue by themselves in between.
+//! - **Requests and memory have limits.** Downloads for which no reader waits yet get only a part of these
+//!   limits, and wait in a queue.
 //!
 //! Not here: the length of a range (`super::readers`).
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, select_all};
 use lru::LruCache;
+use parking_lot::Mutex;
 use tidelog_wire::lengths::wide;
 
 use super::cache::Cache;
 use crate::archive::Archive;
 use crate::error::ArchiveError;
-use crate::locked;
 use crate::manifest::Manifest;
 use crate::names::{ArchivedSegment, PIECE_BYTES};
 
@@ -167,7 +171,7 @@ impl Fetcher {
 
     /// Forgets the manifest of a segment that was removed.
     pub(super) fn forget(&self, segment: &ArchivedSegment) {
-        locked(&self.source.manifests).pop(segment);
+        self.source.manifests.lock().pop(segment);
     }
 
     /// Bytes around the position `at`. A new download gets as much of `wanted` as is neither cached nor on its way.
@@ -177,7 +181,7 @@ impl Fetcher {
         at: u64,
         wanted: Range<u64>,
     ) -> Result<Download, ArchiveError> {
-        let known = locked(&self.downloads).known(&self.source.cache, &manifest.segment, &wanted);
+        let known = self.downloads.lock().known(&self.source.cache, &manifest.segment, &wanted);
         let part = Part::of(manifest, narrowed(&wanted, at, &known));
         self.join_or_begin(part, |running| running.contains(&at)).await
     }
@@ -198,7 +202,7 @@ impl Fetcher {
         // Each round waits for the end of a download.
         let fetch = loop {
             let others = {
-                let mut downloads = locked(&self.downloads);
+                let mut downloads = self.downloads.lock();
                 downloads.drop_finished();
                 let mut running = downloads.running.iter();
                 if let Some((_, fetch)) =
@@ -215,7 +219,7 @@ impl Fetcher {
         };
 
         let download = fetch.await;
-        locked(&self.downloads).drop_finished();
+        self.downloads.lock().drop_finished();
         download
     }
 
@@ -229,7 +233,7 @@ impl Fetcher {
         bytes: u64,
     ) {
         let soon = position..position.saturating_add(bytes);
-        let mut downloads = locked(&self.downloads);
+        let mut downloads = self.downloads.lock();
         let start = covered_until(position, downloads.known(&self.source.cache, &manifest.segment, &soon));
         let part = match after {
             _ if start >= soon.end => return,
@@ -250,14 +254,14 @@ impl Fetcher {
     /// Lets the running downloads continue, and begins queued ones in the place of those that have ended. Each read calls
     /// this first, so it never gets the failure of an earlier download.
     pub(super) fn advance(&self) {
-        let running = locked(&self.downloads).fetches();
+        let running = self.downloads.lock().fetches();
         poll_without_waiting(running);
         self.begin_queued();
     }
 
     fn begin_queued(&self) {
         let mut begun = Vec::new();
-        let mut downloads = locked(&self.downloads);
+        let mut downloads = self.downloads.lock();
         downloads.drop_finished();
         while downloads.queued.front().is_some_and(|next| downloads.allow(&next.range, AHEAD_MAX))
             && let Some(Part { segment, manifest, range }) = downloads.queued.pop_front()
@@ -279,7 +283,7 @@ fn poll_without_waiting(fetches: Vec<Fetch>) {
     for mut fetch in fetches {
         // A reader that wakes during this poll finds the download taken, and sleeps again. So this thread must poll for it.
         for _ in 0..POLLS_MAX {
-            let woken = Arc::new(Woken::default());
+            let woken = Arc::new(WakeFlag::default());
             let waker = Waker::from(Arc::clone(&woken));
             let is_done = fetch.poll_unpin(&mut Context::from_waker(&waker)).is_ready();
             if is_done || !woken.0.load(Ordering::Acquire) {
@@ -291,9 +295,9 @@ fn poll_without_waiting(fetches: Vec<Fetch>) {
 
 /// Whether a download was woken.
 #[derive(Default)]
-struct Woken(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Release);
     }
@@ -301,13 +305,13 @@ impl Wake for Woken {
 
 impl Source {
     async fn manifest(&self, segment: &ArchivedSegment) -> Result<Arc<Manifest>, ArchiveError> {
-        let known = locked(&self.manifests).get(segment).cloned();
+        let known = self.manifests.lock().get(segment).cloned();
         if let Some(manifest) = known {
             return Ok(manifest);
         }
 
         let manifest = Arc::new(self.archive.manifest(segment).await?);
-        locked(&self.manifests).put(*segment, Arc::clone(&manifest));
+        self.manifests.lock().put(*segment, Arc::clone(&manifest));
         Ok(manifest)
     }
 

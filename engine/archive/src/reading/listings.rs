@@ -1,27 +1,29 @@
-//! Remembers which segments of each log are in the archive, because a listing needs a request.
+//! Caches which segments of each log are in the archive.
 //!
-//! The archive changes while the cluster runs. So a listing is repeated
-//! - if a log's records are needed up to an offset that no earlier listing was asked for,
-//! - if the records on the node begin where no earlier listing ends,
+//! A listing needs a request to the store, which is too expensive for each read. But the archive changes
+//! while the cluster runs. So the listing is repeated
+//! - if a read needs the records up to an offset that no earlier listing was asked for,
+//! - if the log on the node now begins at an offset where no segment of the cached listing ends,
 //! - if an object was missing, because retention removed it,
-//! - for each search by time, because it must not skip records that were archived since then,
-//! - otherwise after some answers that were based on something that the listing lacks.
+//! - for each search by time, because the search must not skip records that were archived since the last
+//!   listing,
+//! - otherwise only after several reads have asked for something that the listing lacks.
 //!
-//! The last rule limits the requests that a client can cause with offsets that are not archived.
+//! The last rule limits the requests that a client can cause by asking for offsets that are not archived.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use lru::LruCache;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_engine::log::LogReader;
 use tidelog_wire::ids::{Chain, LogId, Offset, TimestampMs};
 
 use crate::archive::Archive;
 use crate::error::ArchiveError;
 use crate::history::complete_from;
-use crate::locked;
 use crate::names::ArchivedSegment;
 
 /// Logs whose segments are remembered.
@@ -32,7 +34,7 @@ const LACKING_MAX: u32 = 64;
 
 /// The log on a node. The archived records must lead to it. Without a node, the newest history counts.
 #[derive(Clone, Debug)]
-pub(super) struct Before {
+pub(super) struct LocalLog {
     /// Where the records on the node begin, and the chain there.
     pub(super) start: (Offset, Chain),
     pub(super) log: LogReader,
@@ -79,7 +81,7 @@ impl Listing {
     }
 
     /// The error for an offset that no segment contains.
-    pub(super) fn lacks(&self, log: LogId, before: Option<&Before>, asked: Offset) -> ArchiveError {
+    pub(super) fn lacks(&self, log: LogId, before: Option<&LocalLog>, asked: Offset) -> ArchiveError {
         let older = self.segments.iter().rev().find(|segment| segment.end <= asked);
         let newer =
             self.segments.iter().map(|segment| segment.base).chain(before.map(|before| before.start.0));
@@ -99,7 +101,7 @@ impl Listing {
     }
 
     pub(super) fn newest(&self) -> MutexGuard<'_, BTreeMap<ArchivedSegment, TimestampMs>> {
-        locked(&self.newest)
+        self.newest.lock()
     }
 }
 
@@ -114,7 +116,7 @@ struct CachedListing {
 
 impl CachedListing {
     /// Whether this is the listing that such a question would get.
-    fn answers(&self, before: Option<&Before>) -> bool {
+    fn answers(&self, before: Option<&LocalLog>) -> bool {
         let before = before.map(|before| before.start);
         self.before == before || self.listing.leads_to(before)
     }
@@ -138,10 +140,10 @@ impl Listings {
         &self,
         archive: &Archive,
         log: LogId,
-        before: Option<&Before>,
+        before: Option<&LocalLog>,
         until: Offset,
     ) -> Result<Arc<Listing>, ArchiveError> {
-        if let Some(known) = locked(&self.known).get_mut(&log).filter(|known| known.answers(before)) {
+        if let Some(known) = self.known.lock().get_mut(&log).filter(|known| known.answers(before)) {
             let last = until.get().checked_sub(1).map(Offset);
             if last.is_some_and(|last| known.listing.find(last).is_some()) {
                 return Ok(Arc::clone(&known.listing));
@@ -159,7 +161,7 @@ impl Listings {
         &self,
         archive: &Archive,
         log: LogId,
-        before: Option<&Before>,
+        before: Option<&LocalLog>,
         until: Offset,
     ) -> Result<Arc<Listing>, ArchiveError> {
         let segments = match before {
@@ -171,7 +173,7 @@ impl Listings {
             None => archive.segments(log).await?,
         };
 
-        let mut known = locked(&self.known);
+        let mut known = self.known.lock();
         let mut newest = known.get(&log).map(|known| known.listing.newest().clone()).unwrap_or_default();
         newest.retain(|segment, _| segments.binary_search(segment).is_ok());
 
@@ -184,7 +186,7 @@ impl Listings {
 
     /// Repeats the listing of a log at its next use. Returns the segment that contained `offset`.
     pub(super) fn forget(&self, log: LogId, offset: Offset) -> Option<ArchivedSegment> {
-        let known = locked(&self.known).pop(&log)?;
+        let known = self.known.lock().pop(&log)?;
         known.listing.find(offset).map(|(segment, _)| *segment)
     }
 }

@@ -1,11 +1,15 @@
-//! Remembers where readers continue, and chooses the length of their downloads.
+//! Chooses the length of each download, and remembers where the readers continue.
 //!
-//! If the cache evicts bytes before their reader comes back, they are downloaded again. So the sequential readers share
-//! the cache evenly. A reader has at most three ranges that it has not passed, and passed ranges keep a quarter of the
-//! cache. So a range has at most a quarter of the reader's share.
+//! Long ranges need fewer requests. But if the cache evicts a range before its reader has read it, the range
+//! is downloaded twice.
 //!
-//! At the start of a replay, most of its readers are still unknown, and any reader may stop. So ranges begin short, and
-//! grow with the bytes that a reader has got.
+//! A reader is sequential if each of its reads begins where the previous read ended. The sequential readers
+//! share the cache evenly. A reader has at most three ranges that it has not finished reading, and finished
+//! ranges keep a quarter of the cache. So a range has at most a quarter of the reader's share. For example,
+//! with 8 readers and 64 MiB of cache, a range has at most 2 MiB.
+//!
+//! When a consumer begins to replay a channel, most of its readers are still unknown, and any reader may
+//! stop. So ranges begin short, and grow with the bytes that a reader has got.
 
 use std::num::NonZeroUsize;
 

@@ -1,7 +1,9 @@
-//! An archived segment file of which only some ranges are here: in the cache, or downloaded for this read.
+//! Lets the engine read an archived segment file of which only some ranges were downloaded.
 //!
-//! The engine reads it like a local file. If it needs other bytes, the read returns [`missing_range`]. The caller
-//! downloads them, adds them and repeats the call.
+//! The engine reads files synchronously and cannot wait for a download. So it reads this sparse file like a
+//! local file. The ranges come from the cache, or were downloaded for this read. If the engine needs other
+//! bytes, the read fails, and [`missing_range`] says which bytes it needs. The caller downloads these bytes,
+//! adds them and repeats the call.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -18,11 +20,11 @@ use crate::manifest::Manifest;
 /// A read needs these positions. The first one is not here.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the bytes {0:?} are not here")]
-struct Missing(Range<u64>);
+struct MissingBytes(Range<u64>);
 
 /// The positions that a failed read needs.
 pub(super) fn missing_range(error: &io::Error) -> Option<Range<u64>> {
-    error.get_ref()?.downcast_ref::<Missing>().map(|missing| missing.0.clone())
+    error.get_ref()?.downcast_ref::<MissingBytes>().map(|missing| missing.0.clone())
 }
 
 /// A segment file with some of its bytes.
@@ -97,7 +99,7 @@ impl File for SparseFile {
         let mut at = position.get();
         while at < end {
             let rest = buf.get_mut(narrow(at - position.get())..).unwrap_or_default();
-            let range = self.read_range(at, rest).ok_or_else(|| io::Error::other(Missing(at..end)))?;
+            let range = self.read_range(at, rest).ok_or_else(|| io::Error::other(MissingBytes(at..end)))?;
             self.has_read_parts.fetch_or(range != self.manifest.piece_around(at), Ordering::Relaxed);
             at = range.end;
         }

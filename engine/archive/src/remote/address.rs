@@ -1,7 +1,10 @@
-//! The URL of an archive.
+//! Parses the URL of an archive.
 //!
-//! It accepts only what every store supports in names. Everything else is a typing error, or would be
-//! escaped in a surprising way. An invalid URL may contain a password, so the error shows only a part.
+//! Stores differ in the characters that they allow in names. In the names of buckets and folders, the parser
+//! accepts only the characters that every store supports. Any other character is a typing error, or a store
+//! would escape it in a surprising way.
+//!
+//! An invalid URL may contain a password, so the error shows only a part of the URL.
 
 use std::path::PathBuf;
 

@@ -1,12 +1,12 @@
-//! Object stores that are reached over HTTP.
+//! Object stores that are reached over HTTP, with timeouts and retries.
 //!
-//! `object_store` builds and signs the requests. Its own retries end too early: half of the time within
-//! 3 s. Its limit for a whole request would abort uploads over a slow link, and start them again. So it
-//! does neither here:
+//! The crate `object_store` builds and signs the requests. But its own retries end too early: half of the
+//! time within 3 s. And its timeout for a whole request would abort uploads over a slow link, and start them
+//! again. So this module turns both off, and has its own rules:
 //! 1. An upload may take 30 s, plus the time that its bytes need at 64 KiB/s.
-//! 2. Everything else fails if nothing arrives for 30 s.
-//! 3. After a failure that may pass, the operation is repeated for about half a minute. So it is not repeated
-//!    after a timeout.
+//! 2. Every other request fails if nothing arrives for 30 s.
+//! 3. After a temporary failure, the operation is retried for about half a minute. A timeout has already used
+//!    up that time, so it gets no retry.
 //!
 //! Each operation runs as a task of its own. So a read continues while its caller does something else.
 //!
@@ -32,8 +32,8 @@ use tidelog_wire::lengths::{narrow, wide};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::failure::{Needs, explain, unusable};
-use crate::objects::{Answer, ObjectError, ObjectInfo, Objects};
+use super::failure::{OperationTarget, explain, unusable};
+use crate::objects::{ObjectError, ObjectFuture, ObjectInfo, Objects};
 
 /// Longest wait for the next part of an answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
@@ -145,7 +145,7 @@ impl Cloud {
         format!("{}/{}{name}", self.bucket, self.folder)
     }
 
-    fn explained(&self, name: &str, needs: Needs, error: &object_store::Error) -> ObjectError {
+    fn explained(&self, name: &str, needs: OperationTarget, error: &object_store::Error) -> ObjectError {
         explain(error, needs, self.url(name), &self.bucket)
     }
 
@@ -155,7 +155,7 @@ impl Cloud {
         &self,
         name: &str,
         attempt: impl Fn(Self, String) -> F + Send + 'static,
-    ) -> Answer<'static, T>
+    ) -> ObjectFuture<'static, T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, ObjectError>> + Send + 'static,
@@ -195,7 +195,7 @@ impl Cloud {
         let path = self.path(&name);
         let stored = timeout(limit, self.store.put(&path, content.into())).await;
         let stored = stored.map_err(|_| silent(self.url(&name)))?;
-        stored.map(drop).map_err(|error| self.explained(&name, Needs::Bucket, &error))
+        stored.map(drop).map_err(|error| self.explained(&name, OperationTarget::Bucket, &error))
     }
 
     /// Reads a range, or else the whole object.
@@ -209,7 +209,7 @@ impl Cloud {
         let options = GetOptions::default().with_range(range);
         let found = timeout(ANSWER_WITHIN, self.store.get_opts(&path, options)).await;
         let found = found.map_err(|_| silent(self.url(&name)))?;
-        let found = found.map_err(|error| self.explained(&name, Needs::Object, &error))?;
+        let found = found.map_err(|error| self.explained(&name, OperationTarget::Object, &error))?;
         let len = found.range.end.saturating_sub(found.range.start);
         if len > bytes_max {
             return Err(ObjectError::TooLong { object: self.url(&name), len, bytes_max });
@@ -217,7 +217,7 @@ impl Cloud {
 
         let mut content = BytesMut::with_capacity(narrow(len));
         let mut parts = found.into_stream();
-        while let Some(part) = self.next(&name, Needs::Object, &mut parts).await? {
+        while let Some(part) = self.next(&name, OperationTarget::Object, &mut parts).await? {
             content.extend_from_slice(&part);
             if wide(content.len()) > len {
                 break;
@@ -235,7 +235,7 @@ impl Cloud {
         let folder = self.path(&prefix);
         let mut listed = Vec::new();
         let mut objects = self.store.list(Some(&folder).filter(|folder| !folder.as_ref().is_empty()));
-        while let Some(object) = self.next(&prefix, Needs::Bucket, &mut objects).await? {
+        while let Some(object) = self.next(&prefix, OperationTarget::Bucket, &mut objects).await? {
             if listed.len() >= LISTED_MAX {
                 let said = format!("it lists more than {LISTED_MAX} objects");
                 return Err(ObjectError::Rejected { object: self.url(&prefix), said });
@@ -253,7 +253,7 @@ impl Cloud {
         let path = self.path(&name);
         let deleted = timeout(ANSWER_WITHIN, self.store.delete(&path)).await;
         let deleted = deleted.map_err(|_| silent(self.url(&name)))?;
-        let deleted = deleted.map_err(|error| self.explained(&name, Needs::Object, &error));
+        let deleted = deleted.map_err(|error| self.explained(&name, OperationTarget::Object, &error));
         if matches!(deleted, Err(ObjectError::Missing { .. })) { Ok(()) } else { deleted }
     }
 
@@ -261,7 +261,7 @@ impl Cloud {
     async fn next<T>(
         &self,
         name: &str,
-        needs: Needs,
+        needs: OperationTarget,
         parts: &mut Parts<T>,
     ) -> Result<Option<T>, ObjectError> {
         let next = timeout(ANSWER_WITHIN, poll_fn(|context| parts.as_mut().poll_next(context))).await;
@@ -273,24 +273,24 @@ impl Cloud {
 type Parts<T> = Pin<Box<dyn Stream<Item = object_store::Result<T>> + Send>>;
 
 impl Objects for Cloud {
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         self.run(name, move |cloud, name| cloud.put_once(name, content.clone()))
     }
 
-    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> ObjectFuture<'a, Bytes> {
         self.run(name, move |cloud, name| cloud.get_once(name, None, bytes_max))
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> ObjectFuture<'a, Bytes> {
         let bytes_max = range.end.saturating_sub(range.start);
         self.run(name, move |cloud, name| cloud.get_once(name, Some(range.clone()), bytes_max))
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
         self.run(prefix, Self::list_once)
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         self.run(name, Self::delete_once)
     }
 }

@@ -1,18 +1,22 @@
-//! Objects as files below a directory, which may be on a network file system.
+//! An object store in a directory, which may be on a network file system. Each object is a file.
 //!
-//! An object is written to `<name>.tmp`, synced and renamed. **Two processes may write the same object at
-//! once.** They then write the same bytes to the same positions of the same file, because a name
-//! determines its content. So neither can damage the work of the other, and the next writer continues
-//! with a file that a crash left. The loser of the race finds that the object has its final name.
+//! A directory lacks guarantees that an object store gives, so this module adds them:
+//! - **No reader sees half of an object.** An object is written to `<name>.tmp`, synced and renamed.
+//! - **Two processes may write the same object at once.** The name of a piece or a checkpoint determines its
+//!   content, so both write the same bytes to the same positions of the same file. Neither process can damage
+//!   the work of the other, and the next writer continues with a file that a crash left. The loser of the
+//!   race finds that the object already has its final name. This does not hold for the manifests of two
+//!   differently compacted copies of a segment, which have one name. A reader detects a mixture of the two by
+//!   its digest.
+//! - **Names are durable.** Every directory on the path is synced after a write or a removal, and also after
+//!   a read or a listing. The reason is that a writer may have died before it synced the name of an object,
+//!   and a node removes its own copy of a segment that it finds here.
+//! - **No operation hangs forever.** A network file system may hang, and no call can be cancelled. So an
+//!   operation fails after a time limit. Hanging calls can hold only some of the threads that the node also
+//!   needs for its own disk.
 //!
-//! Every directory on the way is synced, also after a removal. **And after a read or a listing:** a writer may
-//! have died before it synced the name of an object. A node removes its own copy of a segment that it finds here.
-//!
-//! A network file system may hang, and no call can be cancelled. So an operation fails after a time limit, and the
-//! calls that hang can hold only some of the threads that the node also needs for its own disk.
-//!
-//! Not here: `object_store` has such a store, too. It leaves files after a crash, does not sync removals,
-//! and syncs only the directories that it creates itself.
+//! The crate `object_store` has a store for directories too. We do not use it, because it leaves files after
+//! a crash, does not sync removals, and syncs only the directories that it creates itself.
 
 mod binding;
 
@@ -31,7 +35,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::objects::{Answer, ObjectError, ObjectInfo, Objects};
+use crate::objects::{ObjectError, ObjectFuture, ObjectInfo, Objects};
 use binding::Binding;
 
 /// Suffix of an object that is being written.
@@ -186,7 +190,7 @@ impl Directory {
         &self,
         name: &str,
         operation: impl FnOnce(&Self, &str) -> io::Result<T> + Send + 'static,
-    ) -> Answer<'static, T> {
+    ) -> ObjectFuture<'static, T> {
         let directory = self.clone();
         let name = name.to_owned();
         Box::pin(async move {
@@ -234,11 +238,11 @@ fn unless_gone(done: io::Result<()>) -> io::Result<()> {
 }
 
 impl Objects for Directory {
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         self.run(name, move |directory, name| directory.store(name, &content))
     }
 
-    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> ObjectFuture<'a, Bytes> {
         let read = self.run(name, move |directory, name| {
             let path = directory.root.join(name);
             match read_whole(directory.storage.as_ref(), &path, bytes_max) {
@@ -258,7 +262,7 @@ impl Objects for Directory {
         })
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> ObjectFuture<'a, Bytes> {
         self.run(name, move |directory, name| {
             let file = directory.storage.open(&directory.root.join(name), OpenMode::Read)?;
             let len = range.end.min(file.len()?).saturating_sub(range.start);
@@ -266,11 +270,11 @@ impl Objects for Directory {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
         self.run(prefix, Self::files)
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         self.run(name, Self::remove)
     }
 

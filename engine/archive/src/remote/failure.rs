@@ -1,8 +1,11 @@
-//! Explains the errors of `object_store`.
+//! Turns the errors of the crate `object_store` into an [`ObjectError`].
 //!
-//! That crate keeps the answer of a server only as text, so this module takes the status and the error
-//! code from there. It shows only the server's code and message, because the whole answer can contain
-//! parts of the credentials, and a URL a signature.
+//! A caller must know whether a retry can help, and an operator must know what to fix. But `object_store`
+//! keeps the answer of a server only as text. So this module takes the HTTP status and the error code from
+//! that text.
+//!
+//! Errors show only the server's code and message. The whole answer can contain parts of the credentials, and
+//! a URL can contain a signature.
 //!
 //! | answer | error |
 //! |---|---|
@@ -13,7 +16,8 @@
 //! | 408, 429, 5xx except 501, a code that asks for a retry, or no complete answer | [`ObjectError::Unavailable`] |
 //! | everything else | [`ObjectError::Rejected`] |
 //!
-//! Azure deletes in batches. The batch succeeds, and its part has the status of the deletion.
+//! Azure gets each deletion as a part of a batch request. That request succeeds even if the deletion fails,
+//! so the status of the part counts.
 
 use std::error::Error;
 
@@ -41,7 +45,7 @@ const MACHINE_ROLES: [&str; 2] = ["169.254.169.254", "metadata.google.internal"]
 
 /// What an operation needs, and so what the status 404 means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Needs {
+pub(super) enum OperationTarget {
     /// It reads or deletes an object.
     Object,
     /// It stores or lists objects.
@@ -51,7 +55,7 @@ pub(super) enum Needs {
 /// Explains the error of an operation on `object` in the bucket `bucket`.
 pub(super) fn explain(
     error: &object_store::Error,
-    needs: Needs,
+    needs: OperationTarget,
     object: String,
     bucket: &str,
 ) -> ObjectError {
@@ -83,7 +87,7 @@ pub(super) fn explain(
         None if all.contains("invalid peer certificate") => ObjectError::Untrusted { object, said },
         None if all.contains("non-partial response") => ObjectError::Rejected { object, said },
         Some(401 | 403) => ObjectError::Denied { object, said },
-        Some(404) if needs == Needs::Bucket || all.contains(NO_CONTAINER) => no_bucket(said),
+        Some(404) if needs == OperationTarget::Bucket || all.contains(NO_CONTAINER) => no_bucket(said),
         Some(404) => ObjectError::Missing { object },
         None | Some(200 | 408 | 429 | 500 | 502..) => ObjectError::Unavailable { object, said },
         Some(_) => ObjectError::Rejected { object, said },

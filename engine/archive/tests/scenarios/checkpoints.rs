@@ -7,7 +7,7 @@ use tidelog_archive::{Archive, ArchiveError, MemoryObjects, ObjectInfo, Objects 
 use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 
-use crate::store::{Last, TestStore};
+use crate::store::{LastOutcome, TestStore};
 use crate::world::{ARCHIVE, now};
 
 const GROUP: GroupId = GroupId(4);
@@ -68,7 +68,7 @@ fn a_damaged_checkpoint_is_replaced_by_the_one_before_it() {
 
 #[test]
 fn a_death_at_any_operation_leaves_a_usable_checkpoint() {
-    for last in [Last::Refused, Last::Unanswered] {
+    for last in [LastOutcome::Refused, LastOutcome::Unanswered] {
         for operations in 1.. {
             let objects = MemoryObjects::new();
             let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidelog_archive::{Archive, ArchiveError, Check, MemoryObjects, ObjectError, Objects as _};
+use tidelog_archive::{Archive, ArchiveError, CheckDepth, MemoryObjects, ObjectError, Objects as _};
 
 use crate::world::{ARCHIVE, LARGE, LOG, Node, downloaded, now};
 
@@ -41,7 +41,7 @@ fn every_damaged_object_is_named_and_nothing_is_accepted() {
 
             let error = downloaded(&archive, &segment).unwrap_err().to_string();
             assert!(error.contains(&object.name), "{what} {}: {error}", object.name);
-            assert!(now(archive.verify(&segment, Check::Contents)).unwrap_err().is_loss());
+            assert!(now(archive.verify(&segment, CheckDepth::Contents)).unwrap_err().is_loss());
         }
 
         now(objects.put(&object.name, intact)).unwrap();

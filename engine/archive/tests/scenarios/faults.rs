@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use tidelog_archive::{Answer, Archive, ArchiveError, MemoryObjects, ObjectError, ObjectInfo, Objects};
+use tidelog_archive::{Archive, ArchiveError, MemoryObjects, ObjectError, ObjectFuture, ObjectInfo, Objects};
 use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 
@@ -87,7 +87,7 @@ impl FaultyStore {
 }
 
 impl Objects for FaultyStore {
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         Box::pin(async move {
             match self.fault(name, "put") {
                 None => self.objects.put(name, content).await,
@@ -100,7 +100,7 @@ impl Objects for FaultyStore {
         })
     }
 
-    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> ObjectFuture<'a, Bytes> {
         Box::pin(async move {
             let fault = self.fault(name, "get");
             let found = self.objects.get(name, bytes_max).await;
@@ -114,7 +114,7 @@ impl Objects for FaultyStore {
         })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
         Box::pin(async move {
             let fault = self.fault(prefix, "list");
             let mut found = self.objects.list(prefix).await?;
@@ -129,7 +129,7 @@ impl Objects for FaultyStore {
         })
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         Box::pin(async move {
             match self.fault(name, "delete") {
                 None => self.objects.delete(name).await,

@@ -7,7 +7,7 @@ use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use tidelog_archive::{Archive, ArchiveError, ArchiveReader, MemoryObjects, Objects as _, PIECE_BYTES};
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_engine::storage::{Position, Storage as _};
 use tidelog_wire::ids::{LeaderEpoch, Offset, TimestampMs};
 
@@ -95,7 +95,7 @@ fn first_piece(objects: &MemoryObjects) -> String {
 }
 
 fn always(operation: Operation, failure: Failure) -> Fault {
-    Fault { lasting: Lasting::Always, ..Fault::next(operation, failure) }
+    Fault { lasting: Recurrence::Always, ..Fault::next(operation, failure) }
 }
 
 /// All batches up to `end`, from the disk of the node.

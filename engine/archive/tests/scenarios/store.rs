@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use bytes::Bytes;
-use tidelog_archive::{Answer, MemoryObjects, ObjectError, ObjectInfo, Objects};
+use tidelog_archive::{MemoryObjects, ObjectError, ObjectFuture, ObjectInfo, Objects};
 
 /// What the caller sees of the last operation before the store dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Last {
+pub(crate) enum LastOutcome {
     /// The operation was not done.
     Refused,
     /// The operation was done, but the answer was lost.
@@ -21,7 +21,7 @@ pub(crate) enum Last {
 struct Plan {
     /// Operations until the store dies.
     left: usize,
-    last: Last,
+    last: LastOutcome,
     /// Names of the objects that were stored.
     stored: Vec<String>,
     /// Names of the objects that were read.
@@ -41,7 +41,7 @@ pub(crate) struct TestStore {
 
 impl TestStore {
     /// Access to `objects` that ends after `operations`.
-    pub(crate) fn dying(objects: &MemoryObjects, operations: usize, last: Last) -> Self {
+    pub(crate) fn dying(objects: &MemoryObjects, operations: usize, last: LastOutcome) -> Self {
         let plan = Mutex::new(Plan { left: operations, last, stored: Vec::new(), read: Vec::new() });
         Self {
             objects: objects.clone(),
@@ -53,7 +53,7 @@ impl TestStore {
     }
 
     pub(crate) fn healthy(objects: &MemoryObjects) -> Self {
-        Self::dying(objects, usize::MAX, Last::Refused)
+        Self::dying(objects, usize::MAX, LastOutcome::Refused)
     }
 
     /// Access to `objects` where each operation first lets other tasks run.
@@ -93,27 +93,27 @@ impl TestStore {
         };
 
         match (left, last) {
-            (0, _) | (1, Last::Refused) => Err(died),
-            (1, Last::Unanswered) => operation.await.and(Err(died)),
+            (0, _) | (1, LastOutcome::Refused) => Err(died),
+            (1, LastOutcome::Unanswered) => operation.await.and(Err(died)),
             _ => operation.await,
         }
     }
 }
 
 impl Objects for TestStore {
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         Box::pin(self.run(async move {
             self.plan.lock().unwrap().stored.push(name.to_owned());
             self.objects.put(name, content).await
         }))
     }
 
-    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> ObjectFuture<'a, Bytes> {
         self.plan.lock().unwrap().read.push(name.to_owned());
         Box::pin(self.run(async move { self.objects.get(name, bytes_max).await }))
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> ObjectFuture<'a, Bytes> {
         self.plan.lock().unwrap().read.push(name.to_owned());
         Box::pin(self.run(async move {
             let is_held = || self.holds_ranges.load(Ordering::Relaxed);
@@ -127,11 +127,11 @@ impl Objects for TestStore {
         }))
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
         Box::pin(self.run(async move { self.objects.list(prefix).await }))
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         Box::pin(self.run(async move { self.objects.delete(name).await }))
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use tidelog_archive::{Archive, ArchiveError, MemoryObjects, Objects as _};
 use tidelog_engine::storage::{OpenMode, Position, Storage as _};
 
-use crate::store::{Last, TestStore};
+use crate::store::{LastOutcome, TestStore};
 use crate::world::{ARCHIVE, LARGE, LOG, Node, SMALL, downloaded, now};
 
 #[test]
@@ -64,7 +64,7 @@ fn another_uploader_continues_after_a_death_at_any_operation() {
     let second = Node::new(LARGE);
     let file = first.sealed()[0];
     assert_eq!(second.sealed()[0], file, "segments are the same on all replicas");
-    for last in [Last::Refused, Last::Unanswered] {
+    for last in [LastOutcome::Refused, LastOutcome::Unanswered] {
         let mut deaths = 0;
         loop {
             let objects = MemoryObjects::new();

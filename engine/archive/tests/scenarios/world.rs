@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use tidelog_archive::{Archive, ArchiveError, ArchiveId, ArchivedSegment, Check, download};
+use tidelog_archive::{Archive, ArchiveError, ArchiveId, ArchivedSegment, CheckDepth, download};
 use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::log::{AppendStamp, LogReader, LogWriter};
 use tidelog_engine::replica::{Engine, LogConfig, SegmentFile};
@@ -19,7 +19,7 @@ use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{
     ClusterId, Generation, Incarnation, LeaderEpoch, LogId, NodeId, Offset, Partition, RaftIndex, TimestampMs,
 };
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 pub(crate) const ARCHIVE: ArchiveId = ArchiveId { cluster: CLUSTER, origin: Incarnation(2) };
@@ -88,7 +88,7 @@ impl Node {
             for record in 0..2 {
                 let mut value = format!("{number}.{record}.{delay}.").into_bytes();
                 value.resize(load.record_bytes, b'x');
-                assert_eq!(builder.push(TimestampMs(time), None, Some(&value), &[]), Ok(Pushed::Taken));
+                assert_eq!(builder.push(TimestampMs(time), None, Some(&value), &[]), Ok(PushOutcome::Taken));
             }
 
             let stamp = AppendStamp {
@@ -106,7 +106,10 @@ impl Node {
     pub(crate) fn append_at(&mut self, raft_index: u64, times: &[i64]) {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         for time in times {
-            assert_eq!(builder.push(TimestampMs(*time), None, Some(&[b'x'; 700]), &[]), Ok(Pushed::Taken));
+            assert_eq!(
+                builder.push(TimestampMs(*time), None, Some(&[b'x'; 700]), &[]),
+                Ok(PushOutcome::Taken)
+            );
         }
 
         let raft_index = RaftIndex(raft_index);
@@ -144,7 +147,7 @@ impl Node {
         segment: &SegmentFile,
     ) -> Result<ArchivedSegment, ArchiveError> {
         let file = self.disk.open(&self.path(segment), OpenMode::Read).unwrap();
-        let copy = match archive.verify(&segment.into(), Check::Lengths).await {
+        let copy = match archive.verify(&segment.into(), CheckDepth::Lengths).await {
             Err(error) if error.is_loss() => {
                 archive.upload(segment, Offset::ZERO, |range| self.read(Arc::clone(&file), range)).await
             }

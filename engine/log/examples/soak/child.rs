@@ -19,10 +19,10 @@ use std::time::Duration;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 
-use crate::clock::{Begun, pause};
+use crate::clock::{Stopwatch, pause};
 use crate::model::Violation;
 use crate::rounds;
-use crate::work::{self, Answered, World};
+use crate::work::{self, Acknowledgements, World};
 
 /// Limit of a child that is not killed.
 const UNKILLED_MAX: Duration = Duration::from_secs(600);
@@ -31,14 +31,14 @@ const FIRST_ANSWER_MAX: Duration = Duration::from_secs(300);
 
 /// An event that a child prints as one line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum ChildEvent {
     /// An append was acknowledged: the next number of its writer, and the end of the log.
     Appended { slot: usize, writer: usize, number: u64, end: u64, durable: bool },
     /// A trim is about to be requested.
     Trimming { slot: usize, to: u64 },
 }
 
-impl Told {
+impl ChildEvent {
     /// Prints the event.
     pub(crate) fn tell(self) {
         match self {
@@ -70,9 +70,9 @@ impl Told {
 
 /// Runs in the child: works until it is killed.
 pub(crate) fn work(data: &Path, seed: u64) -> Result<(), Violation> {
-    let answered: Vec<Answered> = serde_json::from_reader(std::io::stdin())
+    let answered: Vec<Acknowledgements> = serde_json::from_reader(std::io::stdin())
         .map_err(|error| format!("the child got no acknowledged state: {error}"))?;
-    let world = World::of_child(Begun::now());
+    let world = World::of_child(Stopwatch::now());
     for (slot, answered) in world.slots.iter().zip(answered) {
         *slot.answered() = answered;
     }
@@ -110,7 +110,7 @@ pub(crate) fn work_and_kill(
 }
 
 fn with_child(world: &World, child: &mut Child, length: Duration) -> Result<(), Violation> {
-    let answered: Vec<Answered> = world.slots.iter().map(|slot| slot.answered().clone()).collect();
+    let answered: Vec<Acknowledgements> = world.slots.iter().map(|slot| slot.answered().clone()).collect();
     let answered = serde_json::to_string(&answered).map_err(|error| format!("a child: {error}"))?;
     let (Some(mut stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
         return Err("a child has no stdin and stdout".to_owned());
@@ -123,7 +123,7 @@ fn with_child(world: &World, child: &mut Child, length: Duration) -> Result<(), 
     let answers = AtomicU64::new(0);
     let killed = std::thread::scope(|scope| {
         scope.spawn(|| take_over(world, BufReader::new(stdout), &answers));
-        let begun = Begun::now();
+        let begun = Stopwatch::now();
         while answers.load(Ordering::Relaxed) == 0 && begun.elapsed() < FIRST_ANSWER_MAX {
             if let Ok(Some(status)) = child.try_wait() {
                 return Err(format!("a child ended by itself before its first acknowledgement: {status}"));
@@ -154,15 +154,15 @@ fn with_child(world: &World, child: &mut Child, length: Duration) -> Result<(), 
 fn take_over(world: &World, mut lines: impl BufRead, answers: &AtomicU64) {
     let mut line = String::new();
     while lines.read_line(&mut line).is_ok_and(|bytes| bytes > 0) {
-        match Told::parse(&line) {
-            Some(Told::Appended { slot, writer, number, end, durable }) => {
+        match ChildEvent::parse(&line) {
+            Some(ChildEvent::Appended { slot, writer, number, end, durable }) => {
                 if let Some(slot) = world.slots.get(slot) {
                     let before = slot.answered().note(writer, number, end, durable);
                     world.counts.appended.fetch_add(number.saturating_sub(before), Ordering::Relaxed);
                 }
                 answers.fetch_add(1, Ordering::Relaxed);
             }
-            Some(Told::Trimming { slot, to }) => {
+            Some(ChildEvent::Trimming { slot, to }) => {
                 if let Some(slot) = world.slots.get(slot) {
                     slot.answered().note_trim(to);
                 }
@@ -181,12 +181,12 @@ mod tests {
     /// An incomplete line is ignored: half a number would be another number.
     #[test]
     fn an_incomplete_line_is_ignored() {
-        let told = Told::Appended { slot: 3, writer: 1, number: 120, end: 4000, durable: true };
-        assert_eq!(Told::parse("appended 3 1 120 4000 1\n"), Some(told));
-        assert_eq!(Told::parse("trimming 3 400\n"), Some(Told::Trimming { slot: 3, to: 400 }));
+        let told = ChildEvent::Appended { slot: 3, writer: 1, number: 120, end: 4000, durable: true };
+        assert_eq!(ChildEvent::parse("appended 3 1 120 4000 1\n"), Some(told));
+        assert_eq!(ChildEvent::parse("trimming 3 400\n"), Some(ChildEvent::Trimming { slot: 3, to: 400 }));
         for line in ["appended 3 1 120 4000 1", "appended 3 1 12\n", "trimming 3 40", "trimming\n", "\n", ""]
         {
-            assert_eq!(Told::parse(line), None, "{line:?}");
+            assert_eq!(ChildEvent::parse(line), None, "{line:?}");
         }
     }
 }

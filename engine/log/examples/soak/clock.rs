@@ -8,9 +8,9 @@ use tidelog_wire::ids::TimestampMs;
 
 /// A point in time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Begun(Instant);
+pub(crate) struct Stopwatch(Instant);
 
-impl Begun {
+impl Stopwatch {
     /// The current time.
     pub(crate) fn now() -> Self {
         Self(Instant::now())

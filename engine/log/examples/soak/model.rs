@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::{Generation, Offset, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Records};
 
 /// Description of a broken guarantee.
 pub(crate) type Violation = String;
@@ -62,7 +62,7 @@ pub(crate) fn batch(
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     for number in number..number + count {
         let pushed = builder.push(time, None, Some(&value(generation, writer, number)), &[]);
-        if pushed != Ok(Pushed::Taken) {
+        if pushed != Ok(PushOutcome::Taken) {
             return Err(format!("a record cannot be built: {pushed:?}"));
         }
     }

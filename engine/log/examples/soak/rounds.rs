@@ -22,10 +22,10 @@ use tidelog_wire::ids::LogId;
 
 use crate::Arguments;
 use crate::child;
-use crate::clock::Begun;
+use crate::clock::Stopwatch;
 use crate::model::{Follower, Rng, Violation};
 use crate::samples::{SAMPLES_MIN, Sample, Trend, trends};
-use crate::work::{self, Answered, OpenLog, World};
+use crate::work::{self, Acknowledgements, OpenLog, World};
 
 /// Zeros between the last byte of the frames and the bytes of a simulated torn write.
 const LEFT_ZERO: usize = 16;
@@ -57,9 +57,9 @@ pub(crate) fn run(arguments: &Arguments, length: Duration) -> Result<Outcome, Vi
     let data = arguments.dir.join(format!("data-{}", std::process::id()));
     fs::create_dir_all(&data).map_err(|error| format!("{}: cannot be made: {error}", data.display()))?;
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
-    let world = World::new(Begun::now());
+    let world = World::new(Stopwatch::now());
     for (slot, generation) in world.slots.iter().zip(1..) {
-        *slot.answered() = Answered { generation, ..Answered::default() };
+        *slot.answered() = Acknowledgements { generation, ..Acknowledgements::default() };
     }
 
     let mut rng = Rng::new(arguments.seed);
@@ -178,8 +178,8 @@ pub(crate) fn open(world: &World, storage: &Arc<dyn Storage>, data: &Path) -> Re
 fn verify(
     id: LogId,
     log: &tidelog_engine::embedded::BatchLog,
-    mut answered: Answered,
-) -> Result<Answered, Violation> {
+    mut answered: Acknowledgements,
+) -> Result<Acknowledgements, Violation> {
     let reader = log.reader();
     let start = reader.start();
     let end = reader.end();
@@ -219,8 +219,8 @@ fn verify(
 /// Checks that a log begins where it was trimmed to and ends at its last append. After a kill it
 /// may begin lower, if the trim was not acknowledged. Its end may then also differ from the
 /// reported one, but never be below the durable end.
-fn is_whole(id: LogId, start: u64, end: u64, answered: &Answered) -> Result<(), Violation> {
-    let Answered { durable_end, appended_end, trimmed_to, was_killed, .. } = *answered;
+fn is_whole(id: LogId, start: u64, end: u64, answered: &Acknowledgements) -> Result<(), Violation> {
+    let Acknowledgements { durable_end, appended_end, trimmed_to, was_killed, .. } = *answered;
     if start > trimmed_to || (start < trimmed_to && !was_killed) {
         return Err(format!("{id}: trimmed to {trimmed_to}, begins at {start}"));
     }
@@ -346,12 +346,12 @@ mod tests {
     /// treated these records as trimmed.
     #[test]
     fn a_log_that_lost_everything_does_not_count_as_trimmed() {
-        let mut answered = Answered { generation: 7, ..Answered::default() };
+        let mut answered = Acknowledgements { generation: 7, ..Acknowledgements::default() };
         answered.note_trim(3);
         answered.note(0, 5, 5, true);
         answered.note(1, 2, 7, false);
         for was_killed in [false, true] {
-            let answered = Answered { was_killed, ..answered.clone() };
+            let answered = Acknowledgements { was_killed, ..answered.clone() };
             assert!(is_whole(work::id(7), 3, 7, &answered).is_ok());
             assert!(is_whole(work::id(7), 0, 0, &answered).is_err());
             assert!(is_whole(work::id(7), 3, 4, &answered).is_err(), "durable up to 5");

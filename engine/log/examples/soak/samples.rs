@@ -34,13 +34,13 @@ pub(crate) struct Trend {
 }
 
 /// Selects one quantity of a sample.
-type Of = fn(&Sample) -> u64;
+type Quantity = fn(&Sample) -> u64;
 
 /// Minimum number of samples for a judgement.
 pub(crate) const SAMPLES_MIN: usize = 10;
 
 /// Fixed amount by which each median may rise in addition to a tenth.
-const SLACK: [(&str, Of, u64); 4] = [
+const SLACK: [(&str, Quantity, u64); 4] = [
     ("open descriptors", |sample| sample.descriptors, 2),
     ("resident KiB", |sample| sample.resident_kib, 4 << 10),
     ("threads", |sample| sample.threads, 1),
@@ -97,7 +97,7 @@ pub(crate) fn trends(samples: &[Sample]) -> Vec<Trend> {
         .collect()
 }
 
-fn median(samples: &[Sample], of: Of) -> u64 {
+fn median(samples: &[Sample], of: Quantity) -> u64 {
     let mut values: Vec<u64> = samples.iter().map(of).collect();
     values.sort_unstable();
     values.get(values.len() / 2).copied().unwrap_or(0)

@@ -10,8 +10,8 @@ use tidelog_engine::embedded::{BatchLog, Engine, LogConfig};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
-use crate::child::Told;
-use crate::clock::{Begun, pause};
+use crate::child::ChildEvent;
+use crate::clock::{Stopwatch, pause};
 use crate::model::{Follower, Rng, Violation, batch};
 
 /// Threads that append.
@@ -38,12 +38,12 @@ pub(crate) struct Slot {
     pub(crate) config: LogConfig,
     /// Writers lock it shared during appends, so that a generation ends only between appends.
     pub(crate) open: RwLock<Option<OpenLog>>,
-    pub(crate) answered: Mutex<Answered>,
+    pub(crate) answered: Mutex<Acknowledgements>,
 }
 
 /// The acknowledgements of one generation of a log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Answered {
+pub(crate) struct Acknowledgements {
     pub(crate) generation: u64,
     /// Number of durable records of each writer.
     pub(crate) durable: [u64; WRITERS],
@@ -59,7 +59,7 @@ pub(crate) struct Answered {
     pub(crate) was_killed: bool,
 }
 
-impl Answered {
+impl Acknowledgements {
     /// Records an acknowledgement: the writer's next number and the end of the log. Returns the
     /// previous next number.
     pub(crate) fn note(&mut self, writer: usize, number: u64, end: u64, durable: bool) -> u64 {
@@ -100,14 +100,14 @@ pub(crate) struct World {
     pub(crate) counts: Counts,
     pub(crate) stop: AtomicBool,
     pub(crate) violations: Mutex<Vec<Violation>>,
-    pub(crate) begun: Begun,
+    pub(crate) begun: Stopwatch,
     /// This process is a child that will be killed. It reports every acknowledgement and starts no
     /// new generation.
     is_child: bool,
 }
 
 impl World {
-    pub(crate) fn new(begun: Begun) -> Self {
+    pub(crate) fn new(begun: Stopwatch) -> Self {
         let sizes = [4 << 10, 4 << 10, 16 << 10, 64 << 10, 1 << 20, 8 << 20];
         let slots = sizes.into_iter().enumerate().map(|(index, segment_bytes)| Slot {
             index,
@@ -126,11 +126,11 @@ impl World {
     }
 
     /// The state of a child process, which reports its acknowledgements.
-    pub(crate) fn of_child(begun: Begun) -> Self {
+    pub(crate) fn of_child(begun: Stopwatch) -> Self {
         Self { is_child: true, ..Self::new(begun) }
     }
 
-    fn tell(&self, told: Told) {
+    fn tell(&self, told: ChildEvent) {
         if self.is_child {
             told.tell();
         }
@@ -163,7 +163,7 @@ impl World {
 }
 
 impl Slot {
-    pub(crate) fn answered(&self) -> std::sync::MutexGuard<'_, Answered> {
+    pub(crate) fn answered(&self) -> std::sync::MutexGuard<'_, Acknowledgements> {
         self.answered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -180,7 +180,7 @@ pub(crate) const fn id(generation: u64) -> LogId {
 
 /// Runs one round: all threads work until `length` is over or there is a violation.
 pub(crate) fn round(world: &World, engine: &Arc<Engine>, length: Duration, seed: u64) {
-    let begun = Begun::now();
+    let begun = Stopwatch::now();
     world.stop.store(false, Ordering::SeqCst);
     std::thread::scope(|scope| {
         for (writer, place) in (0_u64..).zip(0..WRITERS) {
@@ -229,7 +229,7 @@ fn write(world: &World, writer: u64, place: usize, rng: &mut Rng) -> Result<(), 
         let number = number + count;
         let end = end.get();
         slot.answered().note(place, number, end, durable);
-        world.tell(Told::Appended { slot: slot.index, writer: place, number, end, durable });
+        world.tell(ChildEvent::Appended { slot: slot.index, writer: place, number, end, durable });
         world.counts.appended.fetch_add(count, Ordering::Relaxed);
     }
     Ok(())
@@ -303,7 +303,7 @@ fn trim(world: &World, slot: &Slot, rng: &mut Rng) -> Result<(), Violation> {
     let kept = rng.below(RECORDS_KEPT);
     let to = Offset(reader.durable_end().get().saturating_sub(kept)).max(reader.start());
     slot.answered().note_trim(to.get());
-    world.tell(Told::Trimming { slot: slot.index, to: to.get() });
+    world.tell(ChildEvent::Trimming { slot: slot.index, to: to.get() });
     open.log.trim(to).map_err(|error| format!("{}: trim to {to}: {error}", open.id))?;
     world.counts.trims.fetch_add(1, Ordering::Relaxed);
     if open.log.reader().start() < to {
@@ -326,7 +326,7 @@ fn renew(world: &World, slot: &Slot, engine: &Arc<Engine>) -> Result<(), Violati
 
     let next = id(old.id.generation.get() + u64::try_from(world.slots.len()).unwrap_or(1));
     let (log, _) = engine.open_log(next, slot.config).map_err(|error| format!("{next}: make: {error}"))?;
-    *slot.answered() = Answered { generation: next.generation.get(), ..Answered::default() };
+    *slot.answered() = Acknowledgements { generation: next.generation.get(), ..Acknowledgements::default() };
     *guard = Some(OpenLog { id: next, log });
     world.counts.generations.fetch_add(1, Ordering::Relaxed);
     Ok(())

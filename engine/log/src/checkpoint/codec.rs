@@ -1,4 +1,7 @@
-//! The bytes of a checkpoint, format 1.
+//! Encodes and decodes a checkpoint file, in format 1.
+//!
+//! A replica restarts from its checkpoint, so it must recognize a file that is damaged or that a newer
+//! release wrote. The file therefore states its format and its length, and ends with a checksum.
 //!
 //! | at      | size | field      | meaning                                              |
 //! |--------:|-----:|------------|------------------------------------------------------|
@@ -15,7 +18,7 @@ use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::lengths::wide;
 
 use super::{Checkpoint, EntryId, LogCheckpoint, LogConfig, LogState, Members};
-use crate::log::compaction::Compacted;
+use crate::log::compaction::CompactionProgress;
 
 /// The checkpoint format that this version writes, and the only one that it reads.
 pub const FORMAT: u16 = 1;
@@ -64,7 +67,7 @@ pub enum CheckpointFault {
     /// The file cannot be read because of a disk error. `errno` is the operating system's number for it.
     #[error("it cannot be read: {}", errno.map_or_else(|| (*kind).into(), std::io::Error::from_raw_os_error))]
     Unreadable { kind: std::io::ErrorKind, errno: Option<i32> },
-    /// A valid checkpoint, but of another group or entry than its file name states.
+    /// A valid checkpoint, but of another raft group or entry than its file name states.
     #[error("its content does not match its file name")]
     Misplaced,
 }
@@ -136,7 +139,7 @@ impl Checkpoint {
 
 impl Field for LogCheckpoint {
     fn write(&self, out: &mut FieldWriter) {
-        let is_compacted = self.compacted != Compacted::default();
+        let is_compacted = self.compacted != CompactionProgress::default();
         out.put(&self.log).put(&self.closed).put(&is_compacted).bytes(&[0; 2]);
         out.put(&self.config).bytes(&[0; 4]);
         out.put(&self.state).list(&self.damage, ANY).put(&self.producers);
@@ -156,7 +159,7 @@ impl Field for LogCheckpoint {
         let state = from.get("state")?;
         let damage = from.list("damage", ANY)?;
         let producers = from.get("producers")?;
-        let compacted = if is_compacted { from.get("compacted")? } else { Compacted::default() };
+        let compacted = if is_compacted { from.get("compacted")? } else { CompactionProgress::default() };
         let known = Self { log, config, state, producers, damage, compacted, closed };
         let checked =
             known.check().map_err(|_| MalformedField { field, problem: "offsets in a wrong order" });

@@ -1,15 +1,18 @@
-//! The members of a group and their nodes. The group's own raft log defines them; its checkpoints
-//! store them.
+//! The members of a raft group, and the nodes on which they run.
 //!
-//! During a joint consensus change the previous voters are kept in `outgoing`, and both sets must
-//! reach a majority. Learners receive entries but do not vote. `learners_next` are previous voters
-//! that become learners when the joint configuration ends.
+//! The raft log of the raft group defines its members, but old entries are compacted away. So each checkpoint
+//! stores the members too.
 //!
-//! Not here: how membership changes. The raft log of the group decides; apply stores the result.
+//! A change of the voters uses joint consensus (section 6 of the [Raft
+//! paper](https://raft.github.io/raft.pdf)). During the change, `outgoing` has the previous voters, and a
+//! decision needs a majority of both sets. Learners receive entries but do not vote. `learners_next` has the
+//! previous voters that become learners when the joint configuration ends.
+//!
+//! Not here: how the members change. The raft log decides that, and apply stores the result.
 
 use tidelog_wire::ids::{NodeId, ReplicaId};
 
-/// The members of a group. Empty for embedded logs and for a replica without data.
+/// The members of a raft group. Empty for embedded logs and for a replica without data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     /// Replicas that vote.
@@ -25,7 +28,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// A group whose members are all voters.
+    /// A raft group whose members are all voters.
     #[must_use]
     pub fn of_voters(replicas: Vec<(ReplicaId, NodeId)>) -> Self {
         let voters = replicas.iter().map(|(replica, _)| *replica).collect();
@@ -62,7 +65,7 @@ impl Members {
         self.voters.iter().chain(&self.outgoing).all(|voter| self.node_of(*voter) == Some(node))
     }
 
-    /// Whether the replicas on other nodes are a majority of the voters, so that the group works
+    /// Whether the replicas on other nodes are a majority of the voters, so that the raft group works
     /// without `node`.
     #[must_use]
     pub fn can_do_without(&self, node: NodeId) -> bool {

@@ -1,8 +1,10 @@
-//! Checkpoint files in `DATA/checkpoints/<group>/`. The last two of each group are kept.
+//! Writes, loads and removes the checkpoint files in `DATA/checkpoints/<group>/`.
 //!
-//! A crash at any point leaves at least the previous files. A new file gets its name only after it
-//! is synced, and its name is synced before an older file is removed. [`list`] ignores a leftover
-//! `.tmp` file.
+//! A raft group needs a valid checkpoint after any crash, and also if one file is damaged. So the two newest
+//! checkpoints of each raft group are kept.
+//!
+//! A crash at any point leaves at least the previous files. A new file gets its name only after it is synced,
+//! and its name is synced before an older file is removed. [`list`] ignores a leftover `.tmp` file.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 use tidelog_wire::lengths::wide;
 
-use super::table::{self, CheckpointAction, Row, Seen};
+use super::table::{self, CheckpointAction, CheckpointObservation, Row};
 use super::{CHECKPOINT_BYTES_MAX, Checkpoint, CheckpointFault, EntryId};
 use crate::invariants::BrokenLog;
 use crate::storage::io_errors::if_there;
@@ -20,7 +22,7 @@ use crate::storage::{
     EntryKind, OpenMode, Storage, WHOLE_FILE, create_dir_durably, read_whole, replace_file,
 };
 
-/// Checkpoints kept per group.
+/// Checkpoints kept per raft group.
 pub(crate) const KEPT: usize = 2;
 
 /// A checkpoint could not be written or loaded.
@@ -35,7 +37,7 @@ pub enum CheckpointError {
     Io { path: PathBuf, action: &'static str, source: io::Error },
     /// The checkpoint is larger than the limit for reading. Nothing was written.
     #[error(
-        "E0224 the checkpoint of group {group} is {bytes} bytes long, the limit is {max}; nothing was written and the \
+        "E0224 the checkpoint of raft group {group} is {bytes} bytes long, the limit is {max}; nothing was written and the \
          older checkpoints remain: delete channels that are not needed"
     )]
     TooLarge { group: GroupId, bytes: u64, max: u64 },
@@ -45,12 +47,12 @@ pub enum CheckpointError {
     Broken(#[from] BrokenLog),
     /// The newest checkpoint was written by a newer release. Nothing was changed.
     #[error(
-        "E0225 {path}: {fault}; group {group} does not start and nothing was changed: start the release that wrote it"
+        "E0225 {path}: {fault}; raft group {group} does not start and nothing was changed: start the release that wrote it"
     )]
     Newer { path: PathBuf, group: GroupId, fault: CheckpointFault },
-    /// None of a group's checkpoints is valid.
+    /// None of a raft group's checkpoints is valid.
     #[error(
-        "E0221 {dir}: none of the {count} checkpoints of group {group} is valid (newest: {fault}); \
+        "E0221 {dir}: none of the {count} checkpoints of raft group {group} is valid (newest: {fault}); \
          the replica does not start and nothing was changed: do not restore an old copy; in a cluster the other nodes rebuild this replica"
     )]
     AllBad {
@@ -125,7 +127,7 @@ pub struct LoadedCheckpoint {
     pub verdict: CheckpointVerdict,
 }
 
-/// The checkpoint directory of a group.
+/// The checkpoint directory of a raft group.
 pub(crate) fn group_dir(data: &Path, group: GroupId) -> PathBuf {
     data.join("checkpoints").join(group.to_string())
 }
@@ -141,7 +143,7 @@ fn parse_name(name: &str) -> Option<EntryId> {
     (file_name(entry) == name).then_some(entry)
 }
 
-/// Lists the checkpoints of a group by name, newest first. Empty if the group has none.
+/// Lists the checkpoints of a raft group by name, newest first. Empty if the group has none.
 pub(crate) fn list(storage: &dyn Storage, dir: &Path) -> Result<Vec<EntryId>, CheckpointError> {
     let entries =
         if_there(storage.list(dir)).map_err(|source| failed(dir, "list the checkpoints", source))?;
@@ -155,8 +157,8 @@ pub(crate) fn list(storage: &dyn Storage, dir: &Path) -> Result<Vec<EntryId>, Ch
     Ok(found)
 }
 
-/// Writes `checkpoint` durably and keeps the other files. Refuses one that [`read`] would not
-/// accept. Returns its size in bytes.
+/// Writes `checkpoint` durably and keeps the other files. Refuses a checkpoint that is too large for
+/// [`read`]. Returns its size in bytes.
 pub(crate) fn write(
     storage: &dyn Storage,
     data: &Path,
@@ -191,7 +193,7 @@ pub(crate) fn may_be_there(storage: &dyn Storage, data: &Path, checkpoint: &Chec
     !storage.open(&path, OpenMode::Read).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
-/// Removes all checkpoints of a group except those in `kept`.
+/// Removes all checkpoints of a raft group except those in `kept`.
 pub(crate) fn remove_others(
     storage: &dyn Storage,
     dir: &Path,
@@ -236,7 +238,8 @@ pub(crate) fn read(
     })
 }
 
-/// Reads the kept checkpoints of each group, one after the other. Leaves out folders that cannot be listed.
+/// Reads the kept checkpoints of each raft group, one after the other. Leaves out folders that cannot be
+/// listed.
 pub(crate) fn peek<'a>(
     storage: &'a dyn Storage,
     data: &'a Path,
@@ -257,7 +260,7 @@ pub struct VerifiedCheckpoints {
     pub bad: Vec<(PathBuf, CheckpointFault)>,
 }
 
-/// Reads the kept checkpoints of a group from the disk, not from the page cache, and verifies them.
+/// Reads the kept checkpoints of a raft group from the disk, not from the page cache, and verifies them.
 pub(crate) fn verify(
     storage: &dyn Storage,
     data: &Path,
@@ -280,12 +283,12 @@ pub(crate) fn verify(
     Ok(verified)
 }
 
-/// Loads the newest valid checkpoint of a group.
+/// Loads the newest valid checkpoint of a raft group.
 pub(crate) fn load(
     storage: &dyn Storage,
     data: &Path,
     group: GroupId,
-) -> Result<Option<Loaded>, CheckpointError> {
+) -> Result<Option<ValidCheckpoints>, CheckpointError> {
     let dir = group_dir(data, group);
     let entries = list(storage, &dir)?;
     let mut valid = Vec::new();
@@ -296,8 +299,8 @@ pub(crate) fn load(
         // After two valid checkpoints the remaining files are surplus, whatever they contain.
         let read = (valid.len() < KEPT).then(|| read(storage, &dir, group, *entry));
         let (seen, fault) = match &read {
-            Some(Err(fault)) => (Seen::of(*fault), Some(*fault)),
-            Some(Ok(_)) | None => (Seen::Valid, None),
+            Some(Err(fault)) => (CheckpointObservation::of(*fault), Some(*fault)),
+            Some(Ok(_)) | None => (CheckpointObservation::Valid, None),
         };
         let row = table::decide(valid.len(), seen);
         rows.push(row.name);
@@ -326,7 +329,10 @@ pub(crate) fn load(
         }
     }
 
-    let end = table::decide(valid.len(), if bad.is_empty() { Seen::NoMore } else { Seen::NoMoreGood });
+    let end = table::decide(
+        valid.len(),
+        if bad.is_empty() { CheckpointObservation::NoMore } else { CheckpointObservation::NoMoreGood },
+    );
     rows.push(end.name);
     if let (CheckpointAction::Refuse, Some((newest, fault))) = (end.verdict, bad.first()) {
         let count = entries.len();
@@ -336,11 +342,15 @@ pub(crate) fn load(
         return Err(CheckpointError::AllBad { dir, group, count, newest, fault, refused });
     }
 
+    debug_assert!(
+        valid.len() <= KEPT && valid.is_sorted_by(|newer, older| newer.applied > older.applied),
+        "at most two checkpoints are loaded, the newest first"
+    );
     let mut valid = valid.into_iter();
-    Ok(valid.next().map(|newest| Loaded { newest, older: valid.next(), bad, rows }))
+    Ok(valid.next().map(|newest| ValidCheckpoints { newest, older: valid.next(), bad, rows }))
 }
 
-/// Entries in a group's directory that are not checkpoints, with the table row for each.
+/// Entries in a raft group's directory that are not checkpoints, with the table row for each.
 pub(crate) fn strays(
     storage: &dyn Storage,
     dir: &Path,
@@ -351,8 +361,8 @@ pub(crate) fn strays(
         let unfinished = entry.name.strip_suffix(".tmp").is_some_and(|name| parse_name(name).is_some());
         let seen = match entry.kind {
             EntryKind::File if parse_name(&entry.name).is_some() => continue,
-            EntryKind::File if unfinished => Seen::Unfinished,
-            EntryKind::File | EntryKind::Directory | EntryKind::Other => Seen::UnknownName,
+            EntryKind::File if unfinished => CheckpointObservation::Unfinished,
+            EntryKind::File | EntryKind::Directory | EntryKind::Other => CheckpointObservation::UnknownName,
         };
         found.push((dir.join(&entry.name), table::decide(0, seen)));
     }
@@ -361,7 +371,7 @@ pub(crate) fn strays(
 
 /// The two newest valid checkpoints.
 #[derive(Clone, Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct ValidCheckpoints {
     pub(crate) newest: Checkpoint,
     pub(crate) older: Option<Checkpoint>,
     /// Damaged files that were skipped, newest first.
@@ -370,8 +380,8 @@ pub(crate) struct Loaded {
     pub(crate) rows: Vec<&'static str>,
 }
 
-impl From<Loaded> for LoadedCheckpoint {
-    fn from(loaded: Loaded) -> Self {
+impl From<ValidCheckpoints> for LoadedCheckpoint {
+    fn from(loaded: ValidCheckpoints) -> Self {
         let bad: Vec<_> =
             loaded.bad.into_iter().filter(|(entry, _)| *entry > loaded.newest.applied).collect();
         let verdict =
@@ -380,7 +390,7 @@ impl From<Loaded> for LoadedCheckpoint {
     }
 }
 
-/// Makes the names of a group's checkpoints durable. After a killed process a new checkpoint may be
+/// Makes the names of a raft group's checkpoints durable. After a killed process a new checkpoint may be
 /// only in the cache. Files that it no longer names are then unlinked, so it must not be lost.
 pub(crate) fn sync_names(storage: &dyn Storage, data: &Path, group: GroupId) -> Result<(), CheckpointError> {
     let dir = group_dir(data, group);
@@ -389,7 +399,7 @@ pub(crate) fn sync_names(storage: &dyn Storage, data: &Path, group: GroupId) -> 
     storage.sync_dir(&dir).map_err(|source| failed(&dir, "sync the directory", source))
 }
 
-/// The groups that have a checkpoint directory.
+/// The raft groups that have a checkpoint directory.
 pub(crate) fn groups(storage: &dyn Storage, data: &Path) -> Result<Vec<GroupId>, CheckpointError> {
     let dir = data.join("checkpoints");
     let entries = if_there(storage.list(&dir)).map_err(|source| failed(&dir, "list", source))?;

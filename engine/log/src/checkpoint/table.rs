@@ -1,25 +1,27 @@
-//! The decision table for the files in a group's checkpoint directory. The verdict depends on the
-//! number of valid checkpoints found so far and on the observation. Files are examined from newest
-//! to oldest.
+//! The decision table for the files in the checkpoint directory of a raft group.
+//!
+//! After a crash or damage, this directory may have valid, damaged, unfinished and unknown files. A start
+//! needs a defined action for each case. It examines the files from the newest to the oldest. The action
+//! depends on what it observes about a file, and on the number of valid checkpoints that it has found so far.
 //!
 //! Every observation matches exactly one row, and every row has its own scenario in
 //! `tests/scenarios/recovery_rows`. `docs/design/recovery.md` shows the same rows.
 //!
-//! Not here: whether a checkpoint matches the raft log (`consensus::core`). The engine does not
-//! know the raft log.
+//! Not here: whether a checkpoint matches the raft log (`consensus::core`). The engine does not know the raft
+//! log.
 
 use super::CheckpointFault;
 
 /// What was observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Seen {
+pub enum CheckpointObservation {
     /// The checkpoint is valid and matches its file name.
     Valid,
     /// The file does not verify.
     Bad,
     /// The file cannot be read because of a disk error.
     Unreadable,
-    /// The file is valid but belongs to another group or entry than its name states.
+    /// The file is valid but belongs to another raft group or entry than its name states.
     Misplaced,
     /// The file was written by a newer release.
     NewerFormat,
@@ -35,7 +37,7 @@ pub enum Seen {
     StartsLost,
 }
 
-impl Seen {
+impl CheckpointObservation {
     /// All observations.
     pub const ALL: [Self; 10] = [
         Self::Valid,
@@ -96,7 +98,7 @@ pub struct Row {
     /// Valid checkpoints found so far: 0, 1, or 2 and more.
     pub valid_before: &'static [usize],
     /// The observations that it matches.
-    pub seen: &'static [Seen],
+    pub seen: &'static [CheckpointObservation],
     /// The resulting action.
     pub verdict: CheckpointAction,
 }
@@ -110,7 +112,7 @@ const TWO: &[usize] = &[2];
 const fn row(
     name: &'static str,
     valid_before: &'static [usize],
-    seen: &'static [Seen],
+    seen: &'static [CheckpointObservation],
     verdict: CheckpointAction,
 ) -> Row {
     Row { name, valid_before, seen, verdict }
@@ -118,30 +120,45 @@ const fn row(
 
 /// The decision table.
 pub const TABLE: &[Row] = &[
-    row("checkpoint_newest", NONE, &[Seen::Valid], CheckpointAction::Newest),
-    row("checkpoint_older", &[1], &[Seen::Valid], CheckpointAction::Older),
-    row("checkpoint_bad", FEW, &[Seen::Bad], CheckpointAction::PassOver),
-    row("checkpoint_unreadable", FEW, &[Seen::Unreadable], CheckpointAction::PassOver),
-    row("checkpoint_misplaced", FEW, &[Seen::Misplaced], CheckpointAction::PassOver),
-    row("checkpoint_newer_format", FEW, &[Seen::NewerFormat], CheckpointAction::Refuse),
+    row("checkpoint_newest", NONE, &[CheckpointObservation::Valid], CheckpointAction::Newest),
+    row("checkpoint_older", &[1], &[CheckpointObservation::Valid], CheckpointAction::Older),
+    row("checkpoint_bad", FEW, &[CheckpointObservation::Bad], CheckpointAction::PassOver),
+    row("checkpoint_unreadable", FEW, &[CheckpointObservation::Unreadable], CheckpointAction::PassOver),
+    row("checkpoint_misplaced", FEW, &[CheckpointObservation::Misplaced], CheckpointAction::PassOver),
+    row("checkpoint_newer_format", FEW, &[CheckpointObservation::NewerFormat], CheckpointAction::Refuse),
     row(
         "checkpoint_surplus",
         TWO,
-        &[Seen::Valid, Seen::Bad, Seen::Unreadable, Seen::Misplaced, Seen::NewerFormat],
+        &[
+            CheckpointObservation::Valid,
+            CheckpointObservation::Bad,
+            CheckpointObservation::Unreadable,
+            CheckpointObservation::Misplaced,
+            CheckpointObservation::NewerFormat,
+        ],
         CheckpointAction::Surplus,
     ),
-    row("checkpoint_unfinished", ANY, &[Seen::Unfinished], CheckpointAction::Remove),
-    row("checkpoint_unknown_name", ANY, &[Seen::UnknownName], CheckpointAction::Quarantine),
-    row("checkpoint_done", SOME, &[Seen::NoMore, Seen::NoMoreGood, Seen::StartsLost], CheckpointAction::Done),
-    row("checkpoint_none", NONE, &[Seen::NoMore], CheckpointAction::Done),
-    row("checkpoint_none_valid", NONE, &[Seen::NoMoreGood], CheckpointAction::Refuse),
+    row("checkpoint_unfinished", ANY, &[CheckpointObservation::Unfinished], CheckpointAction::Remove),
+    row("checkpoint_unknown_name", ANY, &[CheckpointObservation::UnknownName], CheckpointAction::Quarantine),
+    row(
+        "checkpoint_done",
+        SOME,
+        &[
+            CheckpointObservation::NoMore,
+            CheckpointObservation::NoMoreGood,
+            CheckpointObservation::StartsLost,
+        ],
+        CheckpointAction::Done,
+    ),
+    row("checkpoint_none", NONE, &[CheckpointObservation::NoMore], CheckpointAction::Done),
+    row("checkpoint_none_valid", NONE, &[CheckpointObservation::NoMoreGood], CheckpointAction::Refuse),
     // The only case in which a start succeeds without a valid checkpoint: the segment files contain
     // the information that must not be lost.
-    row("checkpoint_starts_lost", NONE, &[Seen::StartsLost], CheckpointAction::FromFiles),
+    row("checkpoint_starts_lost", NONE, &[CheckpointObservation::StartsLost], CheckpointAction::FromFiles),
 ];
 
 impl Row {
-    fn holds(&self, valid_before: usize, seen: Seen) -> bool {
+    fn holds(&self, valid_before: usize, seen: CheckpointObservation) -> bool {
         self.valid_before.contains(&valid_before.min(2)) && self.seen.contains(&seen)
     }
 }
@@ -151,7 +168,7 @@ impl Row {
 /// # Panics
 /// If the table has no matching row. A test rules that out.
 #[must_use]
-pub fn decide(valid_before: usize, seen: Seen) -> &'static Row {
+pub fn decide(valid_before: usize, seen: CheckpointObservation) -> &'static Row {
     let found = TABLE.iter().find(|row| row.holds(valid_before, seen));
     assert!(found.is_some(), "no row for {seen:?} behind {valid_before}");
     found.unwrap_or(&HOLE)
@@ -159,7 +176,7 @@ pub fn decide(valid_before: usize, seen: Seen) -> &'static Row {
 
 /// The row for a checkpoint that was skipped.
 pub(crate) fn of_fault(fault: CheckpointFault) -> &'static Row {
-    decide(0, Seen::of(fault))
+    decide(0, CheckpointObservation::of(fault))
 }
 
 /// Stands in for a missing row.
@@ -172,7 +189,7 @@ mod tests {
     #[test]
     fn every_sight_meets_exactly_one_row() {
         for valid_before in 0..4 {
-            for seen in Seen::ALL {
+            for seen in CheckpointObservation::ALL {
                 let rows = TABLE.iter().filter(|row| row.holds(valid_before, seen)).count();
                 assert_eq!(rows, 1, "{valid_before}, {seen:?}");
             }

@@ -1,7 +1,7 @@
 use tidelog_wire::ids::{Generation, NodeId, Partition, ProducerId, ReplicaId};
 
 use super::*;
-use crate::log::compaction::Compacted;
+use crate::log::compaction::CompactionProgress;
 use crate::producers::ProducerStamp;
 
 fn full() -> Checkpoint {
@@ -25,7 +25,7 @@ fn full() -> Checkpoint {
         },
         producers: producers.clone(),
         damage: vec![Offset(1_010)..Offset(1_020)],
-        compacted: Compacted::default(),
+        compacted: CompactionProgress::default(),
         closed,
     };
 

@@ -1,5 +1,9 @@
-//! Derives facts from bytes that do not verify: their log, and the position where they would
-//! verify.
+//! Finds out what invalid bytes in a segment once were.
+//!
+//! A failed checksum does not show its cause. The bytes may be intact, but written to the wrong file or
+//! position. So this module looks for the log that the bytes belong to, and for the position at which they
+//! would verify. The offline tools use the result to name the cause, and to recognize a frame in another copy
+//! of the log.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,7 +11,7 @@ use std::io;
 use tidelog_wire::ids::Offset;
 use tidelog_wire::lengths::wide;
 
-use super::label::{Label, Part, Why};
+use super::label::{DamageCause, Label, Part};
 use crate::segment::LogTag;
 use crate::segment::frame::{FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES};
 use crate::segment::header::FIRST_FRAME;
@@ -106,12 +110,12 @@ pub(super) fn name_displaced(file: &dyn File, tag: LogTag, parts: &mut [Part]) -
         if let Some(place) = places.iter().find(fits)
             && let Some(Part { label: Label::Damage { why, .. }, .. }) = parts.get_mut(*at)
         {
-            *why = Why::Displaced { belongs: *place, offsets: stored.base_offset..stored.end() };
+            *why = DamageCause::Displaced { belongs: *place, offsets: stored.base_offset..stored.end() };
         }
     }
     Ok(())
 }
 
 fn is_hole(part: &Part) -> bool {
-    matches!(part.label, Label::Damage { why: Why::Frame(_), .. })
+    matches!(part.label, Label::Damage { why: DamageCause::Frame(_), .. })
 }

@@ -1,4 +1,7 @@
-//! Compares the header of a segment file with the place of the file.
+//! Checks that the header of a segment file matches the name and the directory of the file.
+//!
+//! A header can be damaged, a misdirected write can replace it, and a person can rename or copy a file.
+//! Recovery treats these cases differently, so this module tells them apart.
 
 use std::io;
 
@@ -12,7 +15,7 @@ use crate::storage::{File, Position};
 
 /// What the beginning of a segment file shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HeaderSeen {
+pub(crate) enum HeaderObservation {
     /// The header of this segment.
     Own(SegmentHeader),
     /// The header does not verify.
@@ -47,30 +50,30 @@ pub(crate) enum HeaderSeen {
 
 /// Reads the header of `file`. If it states another segment, looks for frames that belong to the
 /// place of the file. Whatever `context` does not state is taken from the header.
-pub(crate) fn examine(file: &dyn File, context: &Context) -> io::Result<HeaderSeen> {
+pub(crate) fn examine(file: &dyn File, context: &Context) -> io::Result<HeaderObservation> {
     let header = match header_of(file)? {
         Ok(header) => header,
-        Err(HeaderFault::UnknownFormat { found }) => return Ok(HeaderSeen::NewerFormat { found }),
-        Err(fault) => return Ok(HeaderSeen::Broken(fault)),
+        Err(HeaderFault::UnknownFormat { found }) => return Ok(HeaderObservation::NewerFormat { found }),
+        Err(fault) => return Ok(HeaderObservation::Broken(fault)),
     };
     let cluster = context.cluster.unwrap_or(header.cluster);
     let log = context.log.unwrap_or(header.log);
     let base = context.base.unwrap_or(header.base);
 
     if header.cluster != cluster {
-        return Ok(HeaderSeen::ForeignCluster(header));
+        return Ok(HeaderObservation::ForeignCluster(header));
     }
     if (header.log, header.base) == (log, base) {
-        return Ok(HeaderSeen::Own(header));
+        return Ok(HeaderObservation::Own(header));
     }
 
     // If the header states a later segment of the same log, frames from there on are not ours.
     let limit = (header.log == log && header.base > base).then_some(header.base);
     let first = first_frame_within(file, LogTag::of(cluster, log), base, limit)?;
     Ok(match first {
-        Some(first_frame) if header.log == log => HeaderSeen::Ambiguous { by: header, first_frame },
-        Some(first_frame) => HeaderSeen::Overwritten { by: header, first_frame },
-        None => HeaderSeen::Misplaced(header),
+        Some(first_frame) if header.log == log => HeaderObservation::Ambiguous { by: header, first_frame },
+        Some(first_frame) => HeaderObservation::Overwritten { by: header, first_frame },
+        None => HeaderObservation::Misplaced(header),
     })
 }
 

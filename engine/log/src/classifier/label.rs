@@ -1,4 +1,7 @@
-//! Labels for the bytes of a segment file, and reasons for damage.
+//! The words in which the classifier describes a segment file.
+//!
+//! A [`Label`] says what a range of bytes contains. A [`DamageCause`] says why bytes are damaged, torn (left
+//! incomplete by a crash) or from another log.
 
 use std::io;
 use std::ops::Range;
@@ -28,16 +31,16 @@ pub enum Label {
     Footer,
     /// Bytes above the durable mark that do not verify, left by a crash. They were never
     /// acknowledged, and the next start moves them to quarantine.
-    TornTail { why: Why },
+    TornTail { why: DamageCause },
     /// Bytes that were durable once, or that are missing. `offsets` are those of the lost records.
-    Damage { why: Why, offsets: Option<Range<Offset>> },
+    Damage { why: DamageCause, offsets: Option<Range<Offset>> },
     /// Valid bytes that belong elsewhere. `offsets` are those of the records that should be here.
-    Foreign { why: Why, offsets: Option<Range<Offset>> },
+    Foreign { why: DamageCause, offsets: Option<Range<Offset>> },
 }
 
 impl Label {
     /// Damage that loses no records.
-    pub(super) const fn damage(why: Why) -> Self {
+    pub(super) const fn damage(why: DamageCause) -> Self {
         Self::Damage { why, offsets: None }
     }
 
@@ -64,7 +67,7 @@ impl Label {
 
     /// The reason for damaged or foreign bytes, and the offsets of the lost records.
     #[must_use]
-    pub const fn bad(&self) -> Option<(&Why, Option<&Range<Offset>>)> {
+    pub const fn bad(&self) -> Option<(&DamageCause, Option<&Range<Offset>>)> {
         if let Self::Damage { why, offsets } | Self::Foreign { why, offsets } = self {
             Some((why, offsets.as_ref()))
         } else {
@@ -74,7 +77,7 @@ impl Label {
 
     /// The reason for a torn tail.
     #[must_use]
-    pub const fn torn(&self) -> Option<&Why> {
+    pub const fn torn(&self) -> Option<&DamageCause> {
         if let Self::TornTail { why } = self { Some(why) } else { None }
     }
 
@@ -97,12 +100,12 @@ pub struct Part {
 /// Why bytes are damaged, torn or foreign.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
-pub enum Why {
+pub enum DamageCause {
     /// The segment header is invalid.
     #[error("{0}")]
     Header(HeaderFault),
     /// A misdirected write replaced the segment header by that of another segment.
-    #[error("the header of log {log}, offset {base}, replaced that of this segment")]
+    #[error("the header of {log:#}, offset {base}, replaced that of this segment")]
     Overwritten { log: LogId, base: Offset },
     /// The bytes are not a valid next frame.
     #[error("{0}")]
@@ -123,7 +126,7 @@ pub enum Why {
     #[error("index or footer do not match the frames")]
     Seal,
     /// A segment of another log, base offset or cluster.
-    #[error("segment of log {log}, offset {base}, cluster {cluster}, does not belong here")]
+    #[error("segment of {log:#}, offset {base}, cluster {cluster}, does not belong here")]
     OtherSegment { cluster: ClusterId, log: LogId, base: Offset },
     /// A valid frame of another log.
     #[error("a frame of another log (tag {tag:#010x})")]
@@ -185,7 +188,7 @@ pub enum Why {
     MayBeAcknowledged,
 }
 
-impl Why {
+impl DamageCause {
     /// A failed read or listing.
     #[must_use]
     pub fn unreadable(error: &io::Error) -> Self {

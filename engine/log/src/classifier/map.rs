@@ -1,18 +1,18 @@
-//! Labels every byte of one segment file.
+//! Labels every byte of one segment file, so that tools can show and repair the whole file.
 //!
-//! The header, the pieces of the scan, and the index and footer are the parts of the map. They
-//! touch, and their lengths add up to the length of the file. A property test checks this with
-//! random damage.
+//! The parts of the map are the header, the frames (stored batches) and the gaps between valid frames that
+//! `super::scan` has found, the index and the footer. The parts follow each other without holes, and their
+//! lengths add up to the length of the file. A property test checks this with random damage.
 
 use std::io;
 use std::ops::Range;
 
 use tidelog_wire::lengths::{narrow, wide};
 
-use super::header::{HeaderSeen, examine};
-use super::label::{Label, Part, SegmentMap, Why};
+use super::header::{HeaderObservation, examine};
+use super::label::{DamageCause, Label, Part, SegmentMap};
 use super::scan::{Gap, Piece, Scan};
-use super::table::{MarkSide, RecoveryAction, Seen};
+use super::table::{MarkSide, Observation, RecoveryAction};
 use super::{Context, Detail, DurableMark, evidence};
 use crate::segment::LogTag;
 use crate::segment::footer::{FOOTER_BYTES, Footer, FooterFault};
@@ -20,7 +20,7 @@ use crate::segment::frame::FrameFault;
 use crate::segment::header::{FIRST_FRAME, HeaderFault, SegmentHeader};
 use crate::segment::sealed::load_sealed;
 use crate::segment::summary::Summary;
-use crate::segment::walk::Walked;
+use crate::segment::walk::VerifiedFrame;
 use crate::storage::{File, Position, is_zeros};
 
 /// Labels every byte of `file`.
@@ -33,25 +33,25 @@ pub fn map(file: &dyn File, context: &Context) -> io::Result<SegmentMap> {
     let mut context = *context;
     let mut header = None;
     let fault = match seen {
-        HeaderSeen::Own(own) => {
+        HeaderObservation::Own(own) => {
             header = Some(own);
             None
         }
-        HeaderSeen::Broken(fault) => Some(Why::Header(fault)),
-        HeaderSeen::Overwritten { by, first_frame } => {
+        HeaderObservation::Broken(fault) => Some(DamageCause::Header(fault)),
+        HeaderObservation::Overwritten { by, first_frame } => {
             if let DurableMark::AtLeast(mark) = &mut context.mark {
                 *mark = (*mark).max(first_frame);
             }
-            Some(Why::Overwritten { log: by.log, base: by.base })
+            Some(DamageCause::Overwritten { log: by.log, base: by.base })
         }
-        HeaderSeen::NewerFormat { found } => {
-            let why = Why::Header(HeaderFault::UnknownFormat { found });
+        HeaderObservation::NewerFormat { found } => {
+            let why = DamageCause::Header(HeaderFault::UnknownFormat { found });
             return Ok(wholly_foreign(len, None, why, &context));
         }
-        HeaderSeen::Ambiguous { by: other, .. }
-        | HeaderSeen::Misplaced(other)
-        | HeaderSeen::ForeignCluster(other) => {
-            let why = Why::OtherSegment { cluster: other.cluster, log: other.log, base: other.base };
+        HeaderObservation::Ambiguous { by: other, .. }
+        | HeaderObservation::Misplaced(other)
+        | HeaderObservation::ForeignCluster(other) => {
+            let why = DamageCause::OtherSegment { cluster: other.cluster, log: other.log, base: other.base };
             return Ok(wholly_foreign(len, Some(other), why, &context));
         }
     };
@@ -67,7 +67,7 @@ pub fn map(file: &dyn File, context: &Context) -> io::Result<SegmentMap> {
     let tag = owner.unwrap_or(LogTag(0));
     let footer = match load_sealed(file, tag)? {
         Err(fault @ FooterFault::UnknownFormat { .. }) => {
-            return Ok(wholly_foreign(len, header, Why::Footer(fault), &context));
+            return Ok(wholly_foreign(len, header, DamageCause::Footer(fault), &context));
         }
         footer => footer.ok().map(|(footer, _)| footer),
     };
@@ -77,7 +77,7 @@ pub fn map(file: &dyn File, context: &Context) -> io::Result<SegmentMap> {
     context.chain_start = header.map(|header| header.chain_start).or(context.chain_start);
 
     let parts = Vec::new();
-    let mut mapping = Mapping { file, context, tag, len, footer, parts, lacks: None, consensus: None };
+    let mut mapping = MapBuilder { file, context, tag, len, footer, parts, lacks: None, consensus: None };
     mapping.push(0..len.min(FIRST_FRAME.get()), fault.clone().map_or(Label::Header, Label::damage));
 
     let mut scan = Scan::new(file, tag, &mapping.context, footer)?;
@@ -99,7 +99,12 @@ pub fn map(file: &dyn File, context: &Context) -> io::Result<SegmentMap> {
     mapping.finish(header, owner, summary)
 }
 
-fn wholly_foreign(len: u64, header: Option<SegmentHeader>, why: Why, context: &Context) -> SegmentMap {
+fn wholly_foreign(
+    len: u64,
+    header: Option<SegmentHeader>,
+    why: DamageCause,
+    context: &Context,
+) -> SegmentMap {
     let base = context.base.unwrap_or_default();
     let offsets = context.end.filter(|end| *end > base).map(|end| base..end);
     SegmentMap {
@@ -117,7 +122,7 @@ fn wholly_foreign(len: u64, header: Option<SegmentHeader>, why: Why, context: &C
 }
 
 /// A file that is being labelled.
-struct Mapping<'a> {
+struct MapBuilder<'a> {
     file: &'a dyn File,
     context: Context,
     tag: LogTag,
@@ -128,7 +133,7 @@ struct Mapping<'a> {
     consensus: Option<bool>,
 }
 
-impl Mapping<'_> {
+impl MapBuilder<'_> {
     fn push(&mut self, bytes: Range<u64>, label: Label) {
         if bytes.start < bytes.end {
             self.parts.push(Part { bytes, label });
@@ -136,7 +141,7 @@ impl Mapping<'_> {
     }
 
     /// Adds a valid frame to the last run, or begins a new run.
-    fn frame(&mut self, walked: &Walked) {
+    fn frame(&mut self, walked: &VerifiedFrame) {
         if walked.batch.is_some() {
             self.consensus = Some(walked.header.raft_index.get() != 0);
         }
@@ -165,16 +170,16 @@ impl Mapping<'_> {
         // Index and footer that are damaged, or only begun, are a gap too.
         let is_rest = bytes.start == before.end_position.get() && bytes.end == self.len;
         let may_be_seal =
-            (is_rest && row.verdict != RecoveryAction::Intact) || row.seen == Seen::FooterContradicts;
-        if may_be_seal && self.seal(before, place)? != SealFound::No {
+            (is_rest && row.verdict != RecoveryAction::Intact) || row.seen == Observation::FooterContradicts;
+        if may_be_seal && self.seal(before, place)? != SealPresence::No {
             return Ok(());
         }
 
         let why = match fault {
-            _ if row.seen == Seen::FooterContradicts => Why::Seal,
-            Some(FrameFault::Tag { found, .. }) => Why::OtherFrame { tag: found },
-            Some(fault) => Why::Frame(fault),
-            None => Why::Zeros,
+            _ if row.seen == Observation::FooterContradicts => DamageCause::Seal,
+            Some(FrameFault::Tag { found, .. }) => DamageCause::OtherFrame { tag: found },
+            Some(fault) => DamageCause::Frame(fault),
+            None => DamageCause::Zeros,
         };
 
         let inside = bytes.start.min(self.len)..bytes.end.min(self.len);
@@ -191,11 +196,11 @@ impl Mapping<'_> {
             | RecoveryAction::Refuse => {
                 if inside.is_empty() || bytes.end > self.len {
                     let offsets = offsets.clone().filter(|_| inside.is_empty());
-                    let label = Label::Damage { why: Why::CutShort, offsets };
+                    let label = Label::Damage { why: DamageCause::CutShort, offsets };
                     self.lacks = Some(Part { bytes: self.len..bytes.end.max(self.len), label });
                 }
 
-                let is_foreign = matches!(why, Why::OtherFrame { .. });
+                let is_foreign = matches!(why, DamageCause::OtherFrame { .. });
                 let label =
                     if is_foreign { Label::Foreign { why, offsets } } else { Label::Damage { why, offsets } };
                 self.push(inside, label);
@@ -209,12 +214,12 @@ impl Mapping<'_> {
         let from = self.parts.last().map_or(0, |part| part.bytes.end);
         let frames_end = summary.end_position.get();
         let follows_frames = from == frames_end;
-        let found = if follows_frames { self.seal(summary, MarkSide::BelowMark)? } else { SealFound::No };
+        let found = if follows_frames { self.seal(summary, MarkSide::BelowMark)? } else { SealPresence::No };
         let lacks_from = match (found, self.footer) {
-            (SealFound::Yes, _) => return Ok(()),
-            (SealFound::Begun, _) => self.len,
+            (SealPresence::Yes, _) => return Ok(()),
+            (SealPresence::Begun, _) => self.len,
             // There are gaps, so only the checksum of the footer confirms it.
-            (SealFound::No, Some(footer))
+            (SealPresence::No, Some(footer))
                 if !follows_frames || !summary.verified || summary.end == summary.base =>
             {
                 let footer_at = self.len.saturating_sub(wide(FOOTER_BYTES));
@@ -223,11 +228,11 @@ impl Mapping<'_> {
                 self.push(footer_at.max(from)..self.len, Label::Footer);
                 return Ok(());
             }
-            (SealFound::No, _) if !is_zeros(self.file, Position(from), self.len)? => {
-                self.push(from..self.len, Label::damage(Why::Seal));
+            (SealPresence::No, _) if !is_zeros(self.file, Position(from), self.len)? => {
+                self.push(from..self.len, Label::damage(DamageCause::Seal));
                 return Ok(());
             }
-            (SealFound::No, _) => {
+            (SealPresence::No, _) => {
                 self.push(from..self.len, Label::Padding);
                 frames_end
             }
@@ -236,16 +241,16 @@ impl Mapping<'_> {
         let is_complete = self.context.end == Some(summary.end) && self.footer.is_none();
         if is_complete && self.context.mark == DurableMark::WholeFile {
             let bytes = lacks_from..summary.sealed_len().max(lacks_from);
-            self.lacks = Some(Part { bytes, label: Label::damage(Why::NoFooter) });
+            self.lacks = Some(Part { bytes, label: Label::damage(DamageCause::NoFooter) });
         }
         Ok(())
     }
 
     /// Labels everything after the frames as index and footer, if it is that. Bytes that differ are
     /// damage, or a torn tail above the durable mark.
-    fn seal(&mut self, summary: &Summary, place: MarkSide) -> io::Result<SealFound> {
+    fn seal(&mut self, summary: &Summary, place: MarkSide) -> io::Result<SealPresence> {
         if !summary.verified || summary.end == summary.base {
-            return Ok(SealFound::No);
+            return Ok(SealPresence::No);
         }
 
         let from = summary.end_position.get();
@@ -256,11 +261,11 @@ impl Mapping<'_> {
 
         let same = tail.iter().zip(&seal).filter(|(one, other)| one == other).count();
         let found = if tail_len == wide(seal.len()) && same * 2 >= seal.len() {
-            SealFound::Yes
+            SealPresence::Yes
         } else if !tail.is_empty() && tail_len < wide(seal.len()) && same == tail.len() {
-            SealFound::Begun
+            SealPresence::Begun
         } else {
-            return Ok(SealFound::No);
+            return Ok(SealPresence::No);
         };
 
         let entries = u32::try_from(summary.index.len()).unwrap_or(u32::MAX);
@@ -278,7 +283,7 @@ impl Mapping<'_> {
 
         for good in [from..bad.start, bad.end..self.len] {
             if good.start == bad.end {
-                let why = Why::Seal;
+                let why = DamageCause::Seal;
                 self.push(bad.clone(), if is_torn { Label::TornTail { why } } else { Label::damage(why) });
             }
             self.push(good.start..good.end.min(footer_at), Label::Index { entries });
@@ -333,7 +338,7 @@ impl Mapping<'_> {
 
 /// Whether index and footer follow the frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SealFound {
+enum SealPresence {
     /// Yes, possibly damaged.
     Yes,
     /// Only their beginning.

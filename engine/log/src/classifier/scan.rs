@@ -1,33 +1,38 @@
-//! Verifies the frames of a segment one by one, and decides about everything between them.
+//! Verifies the frames (stored batches) of a segment one by one, and classifies the bytes between them.
 //!
-//! 1. A frame must continue the offsets and the chain of the frame before it.
-//! 2. If it does not, the file is searched for the next frame of this segment. Stale frames of
-//!    lower offsets do not count. The bytes in between are a [`Gap`].
-//! 3. The table decides about each gap by its side of the durable mark. Below the mark the gap is
-//!    damage and affects only itself. Above it, a torn tail begins and the scan ends.
-//! 4. The mark of an embedded log is in its frames: each states how far the file was synced. So the
-//!    first gap is judged after the frames behind it were searched once. A file is read at most
-//!    twice, however many gaps it has.
+//! One damaged frame must not hide the intact frames behind it. But after a write that a crash left
+//! incomplete (a torn tail), no frame counts. The durable mark, below which all data was synced, separates
+//! the two cases:
+//!
+//! 1. A frame must continue the offsets and the chain (the running hash of the log's history) of the frame
+//!    before it.
+//! 2. If it does not, the file is searched for the next frame of this segment. Stale frames of lower offsets
+//!    do not count. The bytes in between are a [`Gap`].
+//! 3. The decision table classifies each gap. Below the durable mark, the gap is damage and affects only its
+//!    own records. Above the mark, a torn tail begins and the scan ends.
+//! 4. The durable mark of an embedded log (a log in a user's own program, without raft) is in its frames:
+//!    each frame states how far the file was synced. So the first gap is judged after the frames behind it
+//!    were searched once. A file is read at most twice, however many gaps it has.
 
 use std::io;
 use std::ops::Range;
 
 use tidelog_wire::ids::Offset;
 
-use super::table::{MarkSide, RecoveryAction, Row, Seen, decide};
+use super::table::{MarkSide, Observation, RecoveryAction, Row, decide};
 use super::{Context, DurableMark};
 use crate::segment::LogTag;
 use crate::segment::footer::Footer;
 use crate::segment::frame::FrameFault;
 use crate::segment::summary::Summary;
-use crate::segment::walk::{Depth, Expected, Step, Walk, Walked};
+use crate::segment::walk::{Continuation, Depth, Step, VerifiedFrame, Walk};
 use crate::storage::{File, Position, is_zeros};
 
 /// The next piece of a segment.
 #[derive(Clone, Debug)]
 pub(crate) enum Piece {
     /// A verified frame of this segment.
-    Frame(Walked),
+    Frame(VerifiedFrame),
     /// Bytes without such a frame.
     Gap(Gap),
 }
@@ -62,7 +67,7 @@ pub(crate) struct Scan<'a> {
     limit: u64,
     summary: Summary,
     /// The first frame after the last gap.
-    behind: Option<Walked>,
+    behind: Option<VerifiedFrame>,
     /// The last gap continues here, above the durable mark.
     above: Option<u64>,
     has_searched: bool,
@@ -79,7 +84,7 @@ impl<'a> Scan<'a> {
     ) -> io::Result<Self> {
         let base = context.base.unwrap_or_default();
         let summary = Summary::new(base, context.chain_start.unwrap_or_default());
-        let expected = context.chain_start.map(|chain| Expected { offset: base, chain });
+        let expected = context.chain_start.map(|chain| Continuation { offset: base, chain });
         let (mark, end) = match (footer, context.mark) {
             // All frames were durable before the footer was written.
             (Some(footer), DurableMark::WholeFile | DurableMark::AtLeast(_)) => {
@@ -95,7 +100,7 @@ impl<'a> Scan<'a> {
         file: &'a dyn File,
         tag: LogTag,
         position: Position,
-        expected: Expected,
+        expected: Continuation,
         footer: Option<Footer>,
     ) -> io::Result<Self> {
         let summary = Summary { end_position: position, ..Summary::new(expected.offset, expected.chain) };
@@ -109,7 +114,7 @@ impl<'a> Scan<'a> {
         end: Option<Offset>,
         footer: Option<Footer>,
         summary: Summary,
-        expected: Option<Expected>,
+        expected: Option<Continuation>,
     ) -> io::Result<Self> {
         let limit = footer.map_or(file.len()?, |footer| footer.index_position.get());
         Ok(Self {
@@ -162,7 +167,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    fn take(&mut self, walked: Walked) -> Piece {
+    fn take(&mut self, walked: VerifiedFrame) -> Piece {
         if let DurableMark::AtLeast(mark) = &mut self.mark {
             *mark = (*mark).max(walked.header.durable_to());
         }
@@ -175,7 +180,7 @@ impl<'a> Scan<'a> {
         let from = self.summary.end_position.get();
         let (fault, mut next) = match step {
             Step::End if is_zeros(self.file, Position(from), self.limit)? => {
-                return self.behind_frames(None, Seen::End);
+                return self.behind_frames(None, Observation::End);
             }
             Step::End => (None, self.walk.resync()?),
             Step::Fault(fault) => (Some(fault), self.walk.resync()?),
@@ -193,11 +198,11 @@ impl<'a> Scan<'a> {
             next = self.walk.next_valid()?;
         }
 
-        let Some(next) = next else { return self.behind_frames(fault, Seen::Broken) };
+        let Some(next) = next else { return self.behind_frames(fault, Observation::Broken) };
         let lost = Some(self.summary.end..next.begins()).filter(|lost| lost.start < lost.end);
         let to = next.position.get();
         let place = self.mark.place_of(from);
-        let mut gap = self.judge(from..to, place, Seen::Broken, fault, lost);
+        let mut gap = self.judge(from..to, place, Observation::Broken, fault, lost);
 
         if matches!(gap.row.verdict, RecoveryAction::Corrupt | RecoveryAction::Unread) {
             self.summary.verified = false;
@@ -216,7 +221,7 @@ impl<'a> Scan<'a> {
 
     /// Whether a frame found behind a gap belongs to this segment. A misdirected write may have put
     /// another frame of the log here.
-    fn is_own(&self, walked: &Walked) -> bool {
+    fn is_own(&self, walked: &VerifiedFrame) -> bool {
         let is_beyond = |end: Offset| self.mark == DurableMark::WholeFile && walked.ends() > end;
         walked.begins() >= self.summary.end && !self.end.is_some_and(is_beyond)
     }
@@ -242,7 +247,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Judges the bytes after the last frame.
-    fn behind_frames(&mut self, fault: Option<FrameFault>, seen: Seen) -> io::Result<Option<Piece>> {
+    fn behind_frames(&mut self, fault: Option<FrameFault>, seen: Observation) -> io::Result<Option<Piece>> {
         self.is_done = true;
         let from = self.summary.end_position.get();
         let end = self.summary.end;
@@ -252,7 +257,7 @@ impl<'a> Scan<'a> {
         {
             let leads_to = footer.chain_end == self.summary.chain && footer.last_offset.plus(1) == end;
             let place = self.mark.place_of(limit);
-            let seen = Seen::FooterContradicts;
+            let seen = Observation::FooterContradicts;
             return Ok((!leads_to).then(|| self.gap(limit..limit, place, seen, None, None)));
         }
 
@@ -260,7 +265,7 @@ impl<'a> Scan<'a> {
         let durable_to = match (self.mark, self.end) {
             // No record is missing. Index and footer follow, or what is left of them.
             (DurableMark::WholeFile, Some(_)) if lost.is_none() => return Ok(None),
-            (DurableMark::WholeFile, None) if seen == Seen::End => None,
+            (DurableMark::WholeFile, None) if seen == Observation::End => None,
             (DurableMark::WholeFile, _) => Some(limit),
             // If no record is missing, the durable bytes were a marker.
             (DurableMark::Exactly(mark) | DurableMark::AtLeast(mark), durable) => {
@@ -276,20 +281,20 @@ impl<'a> Scan<'a> {
         }
 
         // A file that is too short has lost its end.
-        let seen = if durable_to > limit { Seen::End } else { self.seen_in(from..durable_to)? };
+        let seen = if durable_to > limit { Observation::End } else { self.seen_in(from..durable_to)? };
         Ok(Some(self.gap(from.min(durable_to)..durable_to, MarkSide::BelowMark, seen, fault, lost)))
     }
 
-    fn seen_in(&self, bytes: Range<u64>) -> io::Result<Seen> {
+    fn seen_in(&self, bytes: Range<u64>) -> io::Result<Observation> {
         let zeros = is_zeros(self.file, Position(bytes.start), bytes.end)?;
-        Ok(if zeros { Seen::End } else { Seen::Broken })
+        Ok(if zeros { Observation::End } else { Observation::Broken })
     }
 
     fn gap(
         &self,
         bytes: Range<u64>,
         place: MarkSide,
-        seen: Seen,
+        seen: Observation,
         fault: Option<FrameFault>,
         offsets: Option<Range<Offset>>,
     ) -> Piece {
@@ -301,14 +306,14 @@ impl<'a> Scan<'a> {
         &self,
         bytes: Range<u64>,
         place: MarkSide,
-        seen: Seen,
+        seen: Observation,
         fault: Option<FrameFault>,
         offsets: Option<Range<Offset>>,
     ) -> Gap {
         let error = self.file.refused(bytes.clone());
         let seen = match fault {
-            Some(FrameFault::UnknownFormat { .. }) => Seen::NewerFormat,
-            Some(_) | None if error.is_some() => Seen::Unreadable,
+            Some(FrameFault::UnknownFormat { .. }) => Observation::NewerFormat,
+            Some(_) | None if error.is_some() => Observation::Unreadable,
             Some(_) | None => seen,
         };
         Gap { bytes, offsets, place, row: decide(self.mark.mode(), place, seen), fault, error }

@@ -1,12 +1,17 @@
-//! The decision table for the files of a log. The verdict depends on the position and on the
-//! observation.
+//! The decision table of recovery for the files of a log.
 //!
-//! Every combination of mode, place and observation matches exactly one row, and every row has its
-//! own scenario in `tests/scenarios/recovery_rows`. Tests check both. `docs/design/recovery.md` shows the
-//! same rows.
+//! A crash or a bad disk can leave a file in many states, and recovery needs a defined action for each state.
+//! The action depends on three things:
+//! - the mode: the log is embedded in a program, where the segments are the only copy, or belongs to a
+//!   replica that also has a raft log ("consensus"),
+//! - the place: below or above the durable mark, up to which all data was synced,
+//! - the observation: for example a valid frame, an empty file or a read error.
+//!
+//! Every combination matches exactly one row, and every row has its own scenario in
+//! `tests/scenarios/recovery_rows`. Tests check both. `docs/design/recovery.md` shows the same rows.
 //!
 //! Not here: the copies of the identity ([`crate::directory::identity::table`]), checkpoint files
-//! ([`crate::checkpoint::table`]), and the execution of a verdict.
+//! ([`crate::checkpoint::table`]), and the execution of the chosen action.
 
 /// Which copy of the data is the durable one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +44,7 @@ impl MarkSide {
 
 /// What was observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Seen {
+pub enum Observation {
     /// A valid frame, footer or file in its correct place.
     Valid,
     /// The end of the frames: only zeros follow, or nothing.
@@ -76,7 +81,7 @@ pub enum Seen {
     /// The name is not a segment name, or the entry is not a file.
     UnknownName,
     /// A valid segment of another log or another base offset. If frames that match the file's own
-    /// name follow such a header, it is a [`Seen::BrokenHeader`].
+    /// name follow such a header, it is a [`Observation::BrokenHeader`].
     Misplaced,
     /// Like `Misplaced`, but in the position of the last segment of an embedded log, or alone in
     /// its directory.
@@ -89,7 +94,7 @@ pub enum Seen {
     Unlisted,
 }
 
-impl Seen {
+impl Observation {
     /// All observations.
     pub const ALL: [Self; 21] = [
         Self::Valid,
@@ -153,7 +158,7 @@ pub struct Row {
     /// The sides of the durable mark that it matches.
     pub places: &'static [MarkSide],
     /// The observation that it matches.
-    pub seen: Seen,
+    pub seen: Observation,
     /// The resulting action.
     pub verdict: RecoveryAction,
 }
@@ -169,7 +174,7 @@ const fn row(
     name: &'static str,
     modes: &'static [Mode],
     places: &'static [MarkSide],
-    seen: Seen,
+    seen: Observation,
     verdict: RecoveryAction,
 ) -> Row {
     Row { name, modes, places, seen, verdict }
@@ -177,48 +182,66 @@ const fn row(
 
 /// The decision table.
 pub const TABLE: &[Row] = &[
-    row("valid", ANY_MODE, ANYWHERE, Seen::Valid, RecoveryAction::Intact),
-    row("end_above", ANY_MODE, ABOVE, Seen::End, RecoveryAction::Intact),
-    row("end_below", ANY_MODE, BELOW, Seen::End, RecoveryAction::Corrupt),
-    row("broken_above", ANY_MODE, ABOVE, Seen::Broken, RecoveryAction::TornTail),
-    row("broken_below", ANY_MODE, BELOW, Seen::Broken, RecoveryAction::Corrupt),
+    row("valid", ANY_MODE, ANYWHERE, Observation::Valid, RecoveryAction::Intact),
+    row("end_above", ANY_MODE, ABOVE, Observation::End, RecoveryAction::Intact),
+    row("end_below", ANY_MODE, BELOW, Observation::End, RecoveryAction::Corrupt),
+    row("broken_above", ANY_MODE, ABOVE, Observation::Broken, RecoveryAction::TornTail),
+    row("broken_below", ANY_MODE, BELOW, Observation::Broken, RecoveryAction::Corrupt),
     // Under consensus the raft log restores it. Embedded there is no other copy, and a crash never
     // causes read errors. The data may have been acknowledged, so its offsets must not be assigned
     // again.
-    row("unreadable_above_consensus", CONSENSUS, ABOVE, Seen::Unreadable, RecoveryAction::TornTail),
-    row("unreadable_above_embedded", EMBEDDED, ABOVE, Seen::Unreadable, RecoveryAction::ReadOnly),
-    row("unreadable_below", ANY_MODE, BELOW, Seen::Unreadable, RecoveryAction::Unread),
-    row("empty_above", ANY_MODE, ABOVE, Seen::Empty, RecoveryAction::Quarantine),
-    row("empty_below", ANY_MODE, BELOW, Seen::Empty, RecoveryAction::Corrupt),
+    row("unreadable_above_consensus", CONSENSUS, ABOVE, Observation::Unreadable, RecoveryAction::TornTail),
+    row("unreadable_above_embedded", EMBEDDED, ABOVE, Observation::Unreadable, RecoveryAction::ReadOnly),
+    row("unreadable_below", ANY_MODE, BELOW, Observation::Unreadable, RecoveryAction::Unread),
+    row("empty_above", ANY_MODE, ABOVE, Observation::Empty, RecoveryAction::Quarantine),
+    row("empty_below", ANY_MODE, BELOW, Observation::Empty, RecoveryAction::Corrupt),
     // Above a checkpoint the frames are verified whatever the footer states, and replay seals the
     // segment again. The last segment of an embedded log continues to take appends.
-    row("no_footer_above", ANY_MODE, ABOVE, Seen::NoFooter, RecoveryAction::Intact),
-    row("no_footer_below", ANY_MODE, BELOW, Seen::NoFooter, RecoveryAction::SealAgain),
-    row("footer_contradicts_above", ANY_MODE, ABOVE, Seen::FooterContradicts, RecoveryAction::TornTail),
-    row("footer_contradicts_below", ANY_MODE, BELOW, Seen::FooterContradicts, RecoveryAction::FramesOnly),
-    row("footer_short", ANY_MODE, ANYWHERE, Seen::FooterShort, RecoveryAction::Corrupt),
-    row("broken_header_above", ANY_MODE, ABOVE, Seen::BrokenHeader, RecoveryAction::Quarantine),
-    row("broken_header_below", ANY_MODE, BELOW, Seen::BrokenHeader, RecoveryAction::FramesOnly),
-    row("other_history_above_consensus", CONSENSUS, ABOVE, Seen::OtherHistory, RecoveryAction::Quarantine),
-    row("other_history_above_embedded", EMBEDDED, ABOVE, Seen::OtherHistory, RecoveryAction::ReadOnly),
-    row("other_history_below", ANY_MODE, BELOW, Seen::OtherHistory, RecoveryAction::Corrupt),
-    row("missing", ANY_MODE, ANYWHERE, Seen::Missing, RecoveryAction::Corrupt),
-    row("beyond_cut", ANY_MODE, ANYWHERE, Seen::BeyondCut, RecoveryAction::Quarantine),
-    row("covered", ANY_MODE, ANYWHERE, Seen::Covered, RecoveryAction::Quarantine),
-    row("trimmed", ANY_MODE, ANYWHERE, Seen::Trimmed, RecoveryAction::Unlink),
-    row("unfinished", ANY_MODE, ANYWHERE, Seen::Unfinished, RecoveryAction::Unlink),
-    row("unknown_name", ANY_MODE, ANYWHERE, Seen::UnknownName, RecoveryAction::Quarantine),
-    row("misplaced", ANY_MODE, ANYWHERE, Seen::Misplaced, RecoveryAction::Quarantine),
+    row("no_footer_above", ANY_MODE, ABOVE, Observation::NoFooter, RecoveryAction::Intact),
+    row("no_footer_below", ANY_MODE, BELOW, Observation::NoFooter, RecoveryAction::SealAgain),
+    row(
+        "footer_contradicts_above",
+        ANY_MODE,
+        ABOVE,
+        Observation::FooterContradicts,
+        RecoveryAction::TornTail,
+    ),
+    row(
+        "footer_contradicts_below",
+        ANY_MODE,
+        BELOW,
+        Observation::FooterContradicts,
+        RecoveryAction::FramesOnly,
+    ),
+    row("footer_short", ANY_MODE, ANYWHERE, Observation::FooterShort, RecoveryAction::Corrupt),
+    row("broken_header_above", ANY_MODE, ABOVE, Observation::BrokenHeader, RecoveryAction::Quarantine),
+    row("broken_header_below", ANY_MODE, BELOW, Observation::BrokenHeader, RecoveryAction::FramesOnly),
+    row(
+        "other_history_above_consensus",
+        CONSENSUS,
+        ABOVE,
+        Observation::OtherHistory,
+        RecoveryAction::Quarantine,
+    ),
+    row("other_history_above_embedded", EMBEDDED, ABOVE, Observation::OtherHistory, RecoveryAction::ReadOnly),
+    row("other_history_below", ANY_MODE, BELOW, Observation::OtherHistory, RecoveryAction::Corrupt),
+    row("missing", ANY_MODE, ANYWHERE, Observation::Missing, RecoveryAction::Corrupt),
+    row("beyond_cut", ANY_MODE, ANYWHERE, Observation::BeyondCut, RecoveryAction::Quarantine),
+    row("covered", ANY_MODE, ANYWHERE, Observation::Covered, RecoveryAction::Quarantine),
+    row("trimmed", ANY_MODE, ANYWHERE, Observation::Trimmed, RecoveryAction::Unlink),
+    row("unfinished", ANY_MODE, ANYWHERE, Observation::Unfinished, RecoveryAction::Unlink),
+    row("unknown_name", ANY_MODE, ANYWHERE, Observation::UnknownName, RecoveryAction::Quarantine),
+    row("misplaced", ANY_MODE, ANYWHERE, Observation::Misplaced, RecoveryAction::Quarantine),
     // The end of the log is unknown, and its offsets must not be assigned again. Occurs only in
     // embedded logs.
-    row("replaced", ANY_MODE, ANYWHERE, Seen::Replaced, RecoveryAction::ReadOnly),
-    row("newer_format", ANY_MODE, ANYWHERE, Seen::NewerFormat, RecoveryAction::Refuse),
-    row("foreign_cluster", ANY_MODE, ANYWHERE, Seen::ForeignCluster, RecoveryAction::Refuse),
-    row("unlisted", ANY_MODE, ANYWHERE, Seen::Unlisted, RecoveryAction::Refuse),
+    row("replaced", ANY_MODE, ANYWHERE, Observation::Replaced, RecoveryAction::ReadOnly),
+    row("newer_format", ANY_MODE, ANYWHERE, Observation::NewerFormat, RecoveryAction::Refuse),
+    row("foreign_cluster", ANY_MODE, ANYWHERE, Observation::ForeignCluster, RecoveryAction::Refuse),
+    row("unlisted", ANY_MODE, ANYWHERE, Observation::Unlisted, RecoveryAction::Refuse),
 ];
 
 impl Row {
-    fn holds(&self, mode: Mode, place: MarkSide, seen: Seen) -> bool {
+    fn holds(&self, mode: Mode, place: MarkSide, seen: Observation) -> bool {
         self.seen == seen && self.modes.contains(&mode) && self.places.contains(&place)
     }
 }
@@ -228,14 +251,14 @@ impl Row {
 /// # Panics
 /// If the table has no matching row. A test rules that out.
 #[must_use]
-pub fn decide(mode: Mode, place: MarkSide, seen: Seen) -> &'static Row {
+pub fn decide(mode: Mode, place: MarkSide, seen: Observation) -> &'static Row {
     let found = TABLE.iter().find(|row| row.holds(mode, place, seen));
     assert!(found.is_some(), "no row for {mode:?}, {place:?}, {seen:?}");
     found.unwrap_or(&REFUSE)
 }
 
 /// Stands in for a missing row.
-const REFUSE: Row = row("none", &[], &[], Seen::Unlisted, RecoveryAction::Refuse);
+const REFUSE: Row = row("none", &[], &[], Observation::Unlisted, RecoveryAction::Refuse);
 
 #[cfg(test)]
 mod tests {
@@ -248,7 +271,7 @@ mod tests {
     fn every_observation_meets_exactly_one_row() {
         for mode in [Mode::Consensus, Mode::Embedded] {
             for place in MarkSide::ALL {
-                for seen in Seen::ALL {
+                for seen in Observation::ALL {
                     let rows = TABLE.iter().filter(|row| row.holds(mode, place, seen)).count();
                     assert_eq!(rows, 1, "{mode:?}, {place:?}, {seen:?}");
                 }

@@ -1,26 +1,27 @@
-//! The disk reserve, which allows trims and recovery on a full disk.
+//! The disk reserve: a file that the engine deletes when the disk is full.
 //!
-//! `DATA/reserve` occupies some MiB. Some operations must succeed on a full disk: the rest of a
-//! batch, a new segment, a checkpoint, a piece for quarantine, the identity at a start. If one of
-//! them finds the disk full, the reserve is released and the operation is retried. From then on new
-//! appends are refused. Once the free space is at least twice the reserve, the reserve is allocated
-//! again and writes resume. A reserve left by an earlier run is reused.
+//! Even freeing space needs some space, because a trim (a request to remove the records below an offset)
+//! first writes a checkpoint. Other operations must succeed on a full disk too: writing the rest of a batch,
+//! a new segment, a copy of the bytes that recovery cuts off, or the identity files at a start.
 //!
-//! After a crash the file may have its full length without occupying disk space. So the reserve is
-//! filled and synced, and only then marked in its first bytes. A file without this mark is filled
-//! again from the start. The bytes are noise, because zeros occupy almost nothing on a file system
-//! that compresses.
+//! So `DATA/reserve` occupies some MiB. If one of these operations finds the disk full, the engine releases
+//! the reserve and retries the operation. From then on it refuses new appends. Once the free space is at
+//! least twice the reserve, the engine allocates the reserve again, and appends resume. A reserve that an
+//! earlier run has left is reused.
 //!
-//! Allocating the reserve writes and syncs all of it, and no append of an embedded log should wait
-//! for that. Appends therefore resume without the reserve once the free space is at least twice its
-//! size. A trim, an idle call or a query of the free space allocates it later. There is one
-//! exception: if the disk was full although the operating system reported free space, as with a
-//! quota, an append first allocates the reserve. Nothing else can show how much space is really
-//! available.
+//! After a crash the file may have its full length without occupying disk space. So the reserve is filled and
+//! synced, and only then gets a signature in its first bytes. A file without this signature is filled again
+//! from the start. The bytes are noise, because zeros occupy almost nothing on a file system that compresses.
 //!
-//! Several threads may find the disk full at the same time. One of them releases the reserve, and
-//! all of them retry. A counter of releases tells each thread whether the reserve was released
-//! after its operation began.
+//! Allocating the reserve writes and syncs all of it, and no append of an embedded log (a log in a user's own
+//! program, without raft) should wait for that. Appends therefore resume without the reserve once the free
+//! space is at least twice its size. A trim, a call of `BatchLog::idle` or a query of the free space
+//! allocates it later. There is one exception: if the disk was full although the operating system reported
+//! free space, as with a quota, an append first allocates the reserve. Nothing else can show how much space
+//! is really available.
+//!
+//! Several threads may find the disk full at the same time. One thread releases the reserve, and all threads
+//! retry. A counter of releases tells each thread whether the reserve was released after its operation began.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -32,7 +33,7 @@ use crate::locks::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::locks::{Arc, Mutex, TryLockError, locked};
 use crate::storage::{File, OpenMode, Position, Storage};
 
-/// Length of the mark at the beginning of a complete reserve.
+/// Length of the signature at the beginning of a complete reserve.
 const MARK_BYTES: usize = 16;
 /// Bytes that are filled with one write.
 const PIECE_BYTES: usize = 64 << 10;
@@ -151,7 +152,7 @@ impl DiskReserve {
             let has_space = free_bytes >= self.reserve_bytes.saturating_mul(2);
             // Without space for a new one, a reserve of zeros or of another size is better than none.
             let held = match self.found().filter(|_| self.reserve_bytes > 0) {
-                Some(found) if found == Found::Current || !has_space => true,
+                Some(found) if found == EarlierReserve::Current || !has_space => true,
                 Some(_) | None => has_space && self.take(),
             };
             self.held.store(held, Ordering::Release);
@@ -241,7 +242,7 @@ impl DiskReserve {
 
     /// The complete reserve that an earlier run left, if there is one. Its disk space is
     /// already allocated, however little is free.
-    fn found(&self) -> Option<Found> {
+    fn found(&self) -> Option<EarlierReserve> {
         let mut read = [0; MARK_BYTES];
         let file = self.storage.open(&self.data_dir.join("reserve"), OpenMode::Read).ok()?;
         file.read_at(Position::ZERO, &mut read).ok()?;
@@ -253,7 +254,11 @@ impl DiskReserve {
 
         let behind_mark = file.read(Position(wide(MARK_BYTES)), size_of::<u64>());
         let has_zeros = behind_mark.is_ok_and(|read| read.iter().all(|byte| *byte == 0));
-        Some(if bytes == self.reserve_bytes && !has_zeros { Found::Current } else { Found::Outdated })
+        Some(if bytes == self.reserve_bytes && !has_zeros {
+            EarlierReserve::Current
+        } else {
+            EarlierReserve::Outdated
+        })
     }
 
     /// From now on, so many bytes count as free that the file system reports as used.
@@ -261,7 +266,7 @@ impl DiskReserve {
         self.preallocated.store(bytes, Ordering::Relaxed);
     }
 
-    /// Free bytes available to this process. If they cannot be queried, the disk counts as empty.
+    /// Free bytes available to this process. If they cannot be queried, the free space counts as unlimited.
     fn free_bytes(&self) -> u64 {
         let reported = self.storage.free_bytes(&self.data_dir).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot query the free space of the disk");
@@ -273,7 +278,7 @@ impl DiskReserve {
 
 /// A complete reserve of an earlier run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum EarlierReserve {
     Current,
     /// It has another size, or the zeros that releases 0.1 and 0.2 wrote.
     Outdated,
@@ -292,7 +297,7 @@ fn fill_with_noise(file: &dyn File, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// The mark at the beginning of a complete reserve of `reserve_bytes` bytes.
+/// The signature at the beginning of a complete reserve of `reserve_bytes` bytes.
 fn mark(reserve_bytes: u64) -> [u8; MARK_BYTES] {
     let mut mark = *b"tlreserv\0\0\0\0\0\0\0\0";
     for (to, from) in mark.iter_mut().skip(8).zip(reserve_bytes.to_le_bytes()) {

@@ -1,18 +1,18 @@
-//! The identity of a data directory and its start counter: `DATA/identity/a` and `b`.
+//! The identity of a data directory: its cluster, its node, and its boot epoch, which counts its starts.
 //!
-//! Both files have the same 64 bytes, so one bad block does not disable the node.
+//! A node must know after each restart who it is, even if one block of its disk has failed. So the files
+//! `DATA/identity/a` and `b` have the same 64 bytes.
 //! 1. Formatting writes both files.
-//! 2. Opening reads both and takes the valid one with the higher boot epoch. It increments the
-//!    epoch and writes both again, each by a synced rename. This also repairs a damaged copy.
-//! 3. The new epoch is used only after both copies are durable. A crash may leave the copies one
-//!    epoch apart. In that case the higher epoch was never used, and it is safe to continue from
-//!    the lower one.
+//! 2. Opening reads both files and takes the valid copy with the higher boot epoch. It increments the epoch
+//!    and writes both files again, each by a synced rename. This also repairs a damaged copy.
+//! 3. The new epoch is used only after both copies are durable. A crash may leave the copies one epoch apart.
+//!    In that case the higher epoch was never used. So even if the copy with the higher epoch is then
+//!    damaged, continuing from the other copy uses no epoch twice.
 //!
-//! If neither copy is valid, the directory is refused and not changed. Guessing an identity could
-//! make two nodes act as one.
+//! The directory is refused and not changed if neither copy is valid, if the copies come from different
+//! directories, or if a newer release wrote a copy. Guessing an identity could make two nodes act as one.
 //!
-//! Not here: the lock of the directory (`lock`), and how peers react to a lower boot epoch
-//! (`node`).
+//! Not here: the lock of the directory (`lock`), and how peers react to a lower boot epoch (`node`).
 
 pub mod table;
 #[cfg(test)]
@@ -27,7 +27,7 @@ use tidelog_wire::ids::{BootEpoch, ClusterId, Incarnation, NodeId};
 
 use crate::storage::io_errors::is_refusal;
 use crate::storage::{Storage, create_dir_durably, read_whole, replace_file};
-use table::{IdentityAction, Seen};
+use table::{CopyObservation, IdentityAction};
 use tidelog_wire::codes::Coded;
 
 /// The format of a new directory.
@@ -88,7 +88,7 @@ pub enum IdentityError {
          `tidelog import`"
     )]
     BothBad { dir: PathBuf, a: Box<BadCopy>, b: Box<BadCopy> },
-    /// Both copies are valid but name different owners.
+    /// Both copies are valid, but differ in their cluster, node or incarnation.
     #[error(
         "E0202 {dir}: the two copies of the identity differ: a is node {} of cluster {}, incarnation {}; b is node {} of \
          cluster {}, incarnation {}; the files come from two directories and nothing was changed: restore the copy \
@@ -140,7 +140,7 @@ pub enum BadCopy {
     Unreadable,
 }
 
-impl From<BadCopy> for Seen {
+impl From<BadCopy> for CopyObservation {
     fn from(fault: BadCopy) -> Self {
         match fault {
             BadCopy::Missing => Self::Missing,
@@ -283,9 +283,9 @@ impl Identity {
         let b = b.map(|(identity, _)| identity);
         let owners_differ = matches!((&a, &b), (Ok(a), Ok(b)) if !a.same_owner(b));
         let seen = |copy: &Result<Self, BadCopy>| match copy {
-            Ok(_) if owners_differ => Seen::OtherOwner,
-            Ok(_) => Seen::Valid,
-            Err(fault) => Seen::from(*fault),
+            Ok(_) if owners_differ => CopyObservation::OtherOwner,
+            Ok(_) => CopyObservation::Valid,
+            Err(fault) => CopyObservation::from(*fault),
         };
         let row = table::decide(seen(&a), seen(&b));
         let dir = data_dir.to_path_buf();

@@ -1,8 +1,11 @@
-//! The lock of a data directory: `DATA/lock`. Only one process may own the directory.
+//! The lock of a data directory: `DATA/lock`.
 //!
-//! A server takes the lock before it reads anything and holds it until it exits. Tools that write
-//! take it too. The operating system releases it when the process ends for any reason, so there is
-//! never a stale lock to remove.
+//! Two processes that write to one data directory would destroy its logs. So only the process that holds this
+//! lock may use the directory.
+//!
+//! A server takes the lock before it reads anything and holds it until it exits. Tools that write take it
+//! too. The operating system releases it when the process ends for any reason, so there is never a stale lock
+//! to remove.
 
 use std::fmt;
 use std::io::{self, ErrorKind};

@@ -1,17 +1,20 @@
-//! The quarantine, `DATA/quarantine`: keeps what recovery removes from use.
+//! The quarantine, `DATA/quarantine`: keeps the bytes and files that recovery removes from use.
 //!
-//! Before bytes are cut or a file is displaced, a synced copy is stored here, with a note that
-//! states its origin and the reason. Each piece is named `<number>-<ms since 1970>-<origin>.piece`,
-//! and its note has the same name with `.note`. Numbers only rise, so the piece with the lowest
-//! number is the oldest.
+//! Recovery can misjudge bytes, and an operator may need them later. So before recovery cuts bytes off or
+//! moves a file away, it stores a synced copy here. Such a copy is called a piece. A note beside it states
+//! its origin and the reason.
 //!
-//! The size of all pieces is limited. The oldest are evicted first, but never those of the present
-//! start, and never a permanent one: its origin has the prefix `kept-`. Evicted pieces are returned
-//! so that the caller can log them. There is no limit of age, because pieces are made during a
-//! start, when nobody has checked the clock.
+//! Each piece is named `<number>-<ms since 1970>-<origin>.piece`, and its note has the same name with
+//! `.note`. Numbers only rise, so the piece with the lowest number is the oldest.
 //!
-//! Several threads open logs at the same time, so one lock covers every operation. It prevents the
-//! eviction of an unfinished piece and a double use of a number.
+//! The total size of the pieces is limited, and the oldest pieces are evicted first. A start never evicts the
+//! pieces that it has made itself. Permanent pieces, which may be the only copy of records, are never evicted
+//! and do not count towards the limit. Their origin has the prefix `kept-`. Evicted pieces are returned so
+//! that the caller can log them. There is no limit of age, because most pieces are made during a start, when
+//! the clock may still be wrong.
+//!
+//! Several threads open logs at the same time, so one lock covers every operation. It prevents the eviction
+//! of an unfinished piece and a double use of a number.
 //!
 //! Not here: the decision to cut, and cutting (`recovery`).
 
@@ -26,7 +29,9 @@ use tidelog_wire::ids::TimestampMs;
 
 use crate::locks::{Mutex, locked};
 use crate::storage::io_errors::if_there;
-use crate::storage::moving::{RefusedRange, Unreadable, copy_range, copy_to, kind_of, remove_tree, tree};
+use crate::storage::moving::{
+    RefusedRange, UnreadablePolicy, copy_range, copy_to, kind_of, remove_tree, tree,
+};
 use crate::storage::salvage::Salvage;
 use crate::storage::{
     EntryKind, File, OpenMode, Position, Storage, create_dir_durably, parent, replace_file,
@@ -58,7 +63,7 @@ impl Default for Limits {
 
 /// A piece that was removed to enforce the limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Evicted {
+pub struct EvictedPiece {
     /// Its path.
     pub path: PathBuf,
     /// Its size.
@@ -68,13 +73,13 @@ pub struct Evicted {
 /// A new piece, and the pieces evicted for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "log the evictions: nothing may leave the quarantine silently"]
-pub struct Quarantined {
+pub struct NewPiece {
     /// Path of the piece.
     pub path: PathBuf,
     /// Its size.
     pub bytes: u64,
     /// Older pieces that were removed.
-    pub evicted: Vec<Evicted>,
+    pub evicted: Vec<EvictedPiece>,
 }
 
 /// A file operation of the quarantine failed. The original is unchanged or was moved completely.
@@ -112,12 +117,12 @@ pub struct Quarantine {
     dir: PathBuf,
     limits: Limits,
     /// Locked while pieces are created or removed.
-    own: Mutex<Own>,
+    own: Mutex<OwnPieces>,
 }
 
 /// The pieces created through this [`Quarantine`], that is, by the present start.
 #[derive(Debug, Default)]
-struct Own {
+struct OwnPieces {
     /// Number of the first one. Later ones have higher numbers.
     first: Option<u64>,
     /// Number of the last one.
@@ -164,7 +169,7 @@ impl Quarantine {
         to: Position,
         why: &str,
         now: TimestampMs,
-    ) -> Result<Quarantined, QuarantineError> {
+    ) -> Result<NewPiece, QuarantineError> {
         let mut own = locked(&self.own);
         let source = Salvage::new(storage.open(path, OpenMode::Read).map_err(failed(path, "read"))?);
         let end = source.len().map_err(failed(path, "read"))?.min(to.get());
@@ -186,7 +191,7 @@ impl Quarantine {
 
         storage.sync_dir(&self.dir).map_err(failed(&self.dir, "sync the directory"))?;
         let evicted = self.evict_logged(storage, &mut own, bytes);
-        Ok(Quarantined { path: target, bytes, evicted })
+        Ok(NewPiece { path: target, bytes, evicted })
     }
 
     /// Moves the file or directory at `path` to quarantine, with a note that states `why`.
@@ -204,7 +209,7 @@ impl Quarantine {
         path: &Path,
         why: &str,
         now: TimestampMs,
-    ) -> Result<Quarantined, QuarantineError> {
+    ) -> Result<NewPiece, QuarantineError> {
         let mut own = locked(&self.own);
         let target = self.next_path(storage, path, now, &mut own)?;
         self.write_note(storage, &target, &format!("moved whole from {}", path.display()), why)?;
@@ -224,7 +229,7 @@ impl Quarantine {
             moved.map_or(0, |piece| size(storage, piece))
         });
         let evicted = self.evict_logged(storage, &mut own, bytes);
-        Ok(Quarantined { path: target, bytes, evicted })
+        Ok(NewPiece { path: target, bytes, evicted })
     }
 
     /// Keeps the original if some of its bytes were unreadable, since they may be readable later.
@@ -288,7 +293,7 @@ impl Quarantine {
                     || error.kind() == ErrorKind::ResourceBusy && is_part =>
             {
                 let kind = kind_of(storage, path)?;
-                let refused = copy_to(storage, path, target, Unreadable::Fill)?;
+                let refused = copy_to(storage, path, target, UnreadablePolicy::Fill)?;
                 Ok(Some((kind, refused)))
             }
             renamed => renamed.map(|()| None),
@@ -297,7 +302,7 @@ impl Quarantine {
 
     /// Enforces the limits after a piece of `bytes` bytes was added. The piece is already durable,
     /// so errors are only logged.
-    fn evict_logged(&self, storage: &dyn Storage, own: &mut Own, bytes: u64) -> Vec<Evicted> {
+    fn evict_logged(&self, storage: &dyn Storage, own: &mut OwnPieces, bytes: u64) -> Vec<EvictedPiece> {
         own.held = own.held.map(|held| held.saturating_add(bytes));
         if own.held.is_some_and(|held| held <= self.limits.bytes_max) {
             return Vec::new();
@@ -311,7 +316,11 @@ impl Quarantine {
     /// Evicts the oldest pieces while the total size is too large, and returns them. Pieces created
     /// through this quarantine always stay, because they are copies of what was just cut. A piece
     /// that cannot be removed is logged and skipped.
-    fn evict(&self, storage: &dyn Storage, own: &mut Own) -> Result<Vec<Evicted>, QuarantineError> {
+    fn evict(
+        &self,
+        storage: &dyn Storage,
+        own: &mut OwnPieces,
+    ) -> Result<Vec<EvictedPiece>, QuarantineError> {
         let mut pieces = Vec::new();
         let mut total: u64 = 0;
         for piece in self.pieces(storage)?.into_iter().filter(|piece| !piece.is_permanent) {
@@ -334,7 +343,7 @@ impl Quarantine {
             }
 
             total = total.saturating_sub(bytes);
-            evicted.push(Evicted { path: piece.path, bytes });
+            evicted.push(EvictedPiece { path: piece.path, bytes });
         }
 
         own.held = Some(total);
@@ -374,7 +383,7 @@ impl Quarantine {
         storage: &dyn Storage,
         origin: &Path,
         now: TimestampMs,
-        own: &mut Own,
+        own: &mut OwnPieces,
     ) -> Result<PathBuf, QuarantineError> {
         create_dir_durably(storage, &self.data_dir, &self.dir)
             .map_err(failed(&self.dir, "create the directory"))?;

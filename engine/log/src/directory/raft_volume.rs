@@ -1,20 +1,26 @@
-//! Where the raft log of a node is: in `DATA/raft`, or on a volume of its own.
+//! Finds the raft log of a node: in `DATA/raft`, or on a volume of its own.
 //!
-//! With a volume, `DATA/raft` is a file: the binding, which names the volume. `VOLUME/owner` has the
-//! same binding, and the raft log is in `VOLUME/raft`.
+//! An operator may put the raft log on a separate disk, the raft volume. That volume can be unmounted, belong
+//! to another node, or be an old copy. A node must notice each of these cases before it writes anything.
 //!
-//! 1. A start compares its setting with the data directory ([`check`]). Only a directory that was
-//!    never opened follows the setting ([`attach`]). All later changes are [`moves`].
-//! 2. Each opening of the data directory verifies both bindings and locks the volume, before it
-//!    writes anything. So no caller can mistake a missing volume for a lost raft log.
-//! 3. The volume has its own quarantine and disk reserve. So a damaged raft log moves by one rename,
-//!    and needs no space on the data disk.
-//! 4. Each opening writes its boot epoch into both bindings. So a copy of either directory from before
-//!    the last opening is refused.
+//! So a small file, the binding, ties the two directories together. With a volume, `DATA/raft` is that file,
+//! and it names the volume. `VOLUME/owner` has the same binding, and the raft log is in `VOLUME/raft`.
 //!
-//! A release without volumes cannot create its directory in place of the file, and does not start.
+//! 1. A start compares its setting `raft.dir` with the data directory ([`check`]). Only a directory that was
+//!    never opened is bound to the configured volume ([`attach`]). Later, a different setting is refused, and
+//!    the operator must move the raft log ([`moves`]).
+//! 2. Each opening of the data directory verifies both bindings and locks the volume, before it writes
+//!    anything. So no caller can mistake a missing volume for a lost raft log.
+//! 3. The volume has its own quarantine (a directory for damaged files) and its own disk reserve (space that
+//!    is freed when the disk is full). So a damaged raft log moves by one rename, and needs no space on the
+//!    data disk.
+//! 4. Each opening writes its boot epoch (a counter of the starts) into both bindings. So a copy of either
+//!    directory from before the last opening is refused.
 //!
-//! No rename replaces a directory by a file. So a move keeps the binding in `DATA/raft.moving`, which
+//! An older release that knows no volumes does not start, because it cannot create the directory `DATA/raft`
+//! where the binding is.
+//!
+//! A rename cannot replace a directory by a file. So a move keeps the binding in `DATA/raft.moving`, which
 //! counts only while there is no `DATA/raft`. The next opening removes or renames that file.
 //!
 //! Not here: the content of the raft log (`consensus`).

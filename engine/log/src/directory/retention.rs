@@ -1,22 +1,27 @@
-//! Decides which segment files must be kept: no file that a kept checkpoint or a pin names is
-//! unlinked.
+//! Decides when a segment file may be deleted.
 //!
-//! The disk has no list of files to delete. The engine derives it: files below the start of their
-//! log, and under consensus the files of removed logs. Both are kept until no kept checkpoint needs
-//! them, since a fallback to that checkpoint would read them. After a restart the same follows from
-//! the checkpoints and the directories.
+//! A trim (a request to remove the records below an offset) or the removal of a log releases files: the log
+//! no longer uses them. But somebody else may still need them. A restart may fall back to an older checkpoint
+//! that has these files, and a snapshot may be copying them. So **no file is unlinked while a kept checkpoint
+//! or a pin names it**. A pin is a guard that a caller holds as long as it needs the files.
 //!
-//! A start from a checkpoint also needs the later frames that the raft log refers to. So a checkpoint before the last
-//! reference of its group names all files of its logs from their start on.
+//! The disk has no list of released files. They are the files below the start of their log, and on a node
+//! also the files of removed logs. After a restart, the engine derives them again from the checkpoints and
+//! the directories.
 //!
-//! There is one exception: no checkpoint keeps files that the group has made obsolete (`crate::replica::obsolete`).
+//! The raft log may only refer to a batch in a segment file instead of storing the batch itself
+//! (`crate::log::writing::ahead`). A restart from a checkpoint then needs such batches too, although they are
+//! newer than the checkpoint. So if a checkpoint is older than the last reference in the raft log of its raft
+//! group, it names all files of its logs from their start on.
 //!
-//! Files are never unlinked with the lock held. They are first recorded as being unlinked.
-//! Operations that rely on the existing files (opening a log, a pin, an adoption) wait until these
-//! are gone. Appends, reads, trims and checkpoints do not wait.
+//! There is one exception: a checkpoint does not keep files whose records the raft group has removed while
+//! this replica was behind (`crate::replica::obsolete`).
 //!
-//! Not here: the unlinking (`super::unlinking`), and removed embedded logs
-//! (`crate::embedded::removal`).
+//! Files are never unlinked with the lock held. They are first recorded as being unlinked. Operations that
+//! rely on the existing files (opening a log, pinning files, moving a fetched file into a log) wait until the
+//! unlinking has ended. Appends, reads, trims and checkpoints do not wait.
+//!
+//! Not here: the unlinking (`super::unlinking`), and removed embedded logs (`crate::embedded::removal`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,15 +37,15 @@ use crate::storage::open_files::SegmentKey;
 
 /// What one kept checkpoint names.
 #[derive(Clone, Debug)]
-struct Named {
+struct KeptCheckpoint {
     entry: EntryId,
     logs: BTreeMap<LogId, (Offset, Offset)>,
-    covered: BTreeMap<LogId, Covered>,
+    covered: BTreeMap<LogId, CoveredPart>,
 }
 
 /// The part of a log that a checkpoint covers. A later checkpoint has a greater one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Covered {
+pub(crate) struct CoveredPart {
     /// The offset below which all segments were sealed.
     pub(crate) sealed_end: Offset,
     /// The end of the frames in the segment that begins there. Zero if there was none.
@@ -49,7 +54,7 @@ pub(crate) struct Covered {
     pub(crate) end: Offset,
 }
 
-impl Covered {
+impl CoveredPart {
     fn of(state: &LogState) -> Self {
         Self { sealed_end: state.sealed_end(), active_position: state.active_position, end: state.end }
     }
@@ -57,7 +62,7 @@ impl Covered {
 
 /// What a pin names.
 #[derive(Clone, Debug)]
-pub(crate) enum Pinned {
+pub(crate) enum PinTarget {
     /// Single files.
     Files(Vec<SegmentKey>),
     /// For each log, every file that overlaps this range.
@@ -66,7 +71,7 @@ pub(crate) enum Pinned {
     Frames(BTreeMap<LogId, (Offset, Position)>),
 }
 
-impl Pinned {
+impl PinTarget {
     /// The files that a checkpoint names.
     pub(crate) fn by_checkpoint(checkpoint: &Checkpoint) -> Self {
         Self::Ranges(ranges(checkpoint))
@@ -111,13 +116,13 @@ fn reaches_into(logs: &BTreeMap<LogId, (Offset, Offset)>, (log, base): SegmentKe
 
 #[derive(Debug, Default)]
 struct RetentionState {
-    /// Kept checkpoints of each group, newest first.
-    named: BTreeMap<GroupId, Vec<Named>>,
-    /// The last entry of each group whose batch only a segment has.
+    /// Kept checkpoints of each raft group, newest first.
+    named: BTreeMap<GroupId, Vec<KeptCheckpoint>>,
+    /// The last entry of each raft group whose batch only a segment has.
     referred: BTreeMap<GroupId, RaftIndex>,
     /// The offset below which no replica needs the records of a log, whatever the checkpoints of this one say.
     obsolete: BTreeMap<LogId, Offset>,
-    pins: BTreeMap<u64, Pinned>,
+    pins: BTreeMap<u64, PinTarget>,
     next_pin: u64,
     /// Files to unlink as soon as nothing names them, with their end offset.
     released: BTreeMap<SegmentKey, Offset>,
@@ -125,8 +130,8 @@ struct RetentionState {
     unopened: BTreeSet<LogId>,
     /// A checkpoint could not be read, so the files that it names are unknown.
     has_unreadable_checkpoint: bool,
-    /// Groups with a checkpoint that failed to be written but may exist on disk. The files that it
-    /// names may have no other reference.
+    /// Raft groups with a checkpoint that failed to be written but may exist on disk. The files that it names
+    /// may have no other reference.
     writes_in_doubt: BTreeSet<GroupId>,
     /// Files that are being unlinked.
     unlinking: BTreeMap<SegmentKey, Offset>,
@@ -165,8 +170,8 @@ impl FileRetention {
 
         let known = state.named.entry(checkpoint.group).or_default();
         known.retain(|named| named.entry != checkpoint.applied);
-        let covered = checkpoint.logs.iter().map(|log| (log.log, Covered::of(&log.state))).collect();
-        known.push(Named { entry: checkpoint.applied, logs, covered });
+        let covered = checkpoint.logs.iter().map(|log| (log.log, CoveredPart::of(&log.state))).collect();
+        known.push(KeptCheckpoint { entry: checkpoint.applied, logs, covered });
         known.sort_by_key(|named| Reverse(named.entry));
         known.truncate(kept);
         known.iter().map(|named| named.entry).collect()
@@ -179,7 +184,7 @@ impl FileRetention {
     }
 
     /// The part of the log that every kept checkpoint covers. `None` as for [`FileRetention::sealed_end`].
-    pub(crate) fn covered(&self, log: LogId) -> Option<Covered> {
+    pub(crate) fn covered(&self, log: LogId) -> Option<CoveredPart> {
         locked(&self.state).covered(log)
     }
 
@@ -236,7 +241,7 @@ impl FileRetention {
         Some(Replacement { retention: self, key })
     }
 
-    /// Forgets a group that has no checkpoints any more.
+    /// Forgets a raft group that has no checkpoints any more.
     pub(crate) fn forget(&self, group: GroupId) {
         let mut state = locked(&self.state);
         state.named.remove(&group);
@@ -244,19 +249,19 @@ impl FileRetention {
         state.writes_in_doubt.remove(&group);
     }
 
-    /// The entries of the kept checkpoints of a group, newest first.
+    /// The entries of the kept checkpoints of a raft group, newest first.
     pub(crate) fn kept(&self, group: GroupId) -> Vec<EntryId> {
         locked(&self.state).named.get(&group).into_iter().flatten().map(|named| named.entry).collect()
     }
 
-    /// Forgets all checkpoints of a group but those that are `kept`.
+    /// Forgets all checkpoints of a raft group but those that are `kept`.
     pub(crate) fn retain(&self, group: GroupId, kept: impl Fn(EntryId) -> bool) {
         if let Some(known) = locked(&self.state).named.get_mut(&group) {
             known.retain(|named| kept(named.entry));
         }
     }
 
-    /// Registers that a checkpoint of the group failed to be written but may exist. Nothing is
+    /// Registers that a checkpoint of the raft group failed to be written but may exist. Nothing is
     /// unlinked until one succeeds.
     pub(crate) fn mark_write_in_doubt(&self, group: GroupId) {
         locked(&self.state).writes_in_doubt.insert(group);
@@ -320,7 +325,7 @@ impl FileRetention {
     }
 
     /// Keeps the named files until [`FileRetention::unpin`] with the returned number.
-    pub(super) fn pin(&self, pinned: Pinned) -> u64 {
+    pub(super) fn pin(&self, pinned: PinTarget) -> u64 {
         let mut state = self.after_unlinking(|unlinking, end| pinned.names(unlinking, end));
         let number = state.next_pin;
         state.next_pin = number.wrapping_add(1);
@@ -334,7 +339,8 @@ impl FileRetention {
     }
 
     pub(super) fn unpin(&self, number: u64) {
-        locked(&self.state).pins.remove(&number);
+        let removed = locked(&self.state).pins.remove(&number);
+        debug_assert!(removed.is_some(), "each pin ends once");
     }
 
     /// Logs on disk that were not opened and that no kept checkpoint and no pin names. Empty if
@@ -347,7 +353,7 @@ impl FileRetention {
     /// Takes the released files that nothing names. The caller unlinks them and reports each one.
     /// Skips files that another thread is unlinking, since a new file may get the same name before
     /// a second thread reaches it.
-    pub(super) fn take_due(&self, keys: impl RangeBounds<SegmentKey>) -> Due<'_> {
+    pub(super) fn take_due(&self, keys: impl RangeBounds<SegmentKey>) -> FilesToUnlink<'_> {
         let mut state = locked(&self.state);
         let due: Vec<(SegmentKey, Offset)> = state
             .released
@@ -360,14 +366,15 @@ impl FileRetention {
             state.released.remove(key);
             state.unlinking.insert(*key, *end);
         }
-        Due { retention: self, files: due }
+        FilesToUnlink { retention: self, files: due }
     }
 
     /// Finishes the unlinking of a file. If it failed, `stays` is the end offset of the file, which
     /// is released again.
     pub(super) fn unlink_done(&self, key: SegmentKey, stays: Option<Offset>) {
         let mut state = locked(&self.state);
-        state.unlinking.remove(&key);
+        let taken = state.unlinking.remove(&key);
+        debug_assert!(taken.is_some(), "a file is unlinked or replaced only by the thread that has taken it");
         if let Some(end) = stays {
             state.released.insert(key, end);
         }
@@ -399,12 +406,12 @@ impl Drop for Replacement<'_> {
 }
 
 /// Files taken for unlinking. If a panic drops this early, the remaining files are released again.
-pub(super) struct Due<'a> {
+pub(super) struct FilesToUnlink<'a> {
     retention: &'a FileRetention,
     pub(super) files: Vec<(SegmentKey, Offset)>,
 }
 
-impl Drop for Due<'_> {
+impl Drop for FilesToUnlink<'_> {
     fn drop(&mut self) {
         for (key, end) in self.files.drain(..) {
             self.retention.unlink_done(key, Some(end));
@@ -417,12 +424,12 @@ impl RetentionState {
         self.pins.values().any(|pinned| pinned.names(key, end))
     }
 
-    fn covered(&self, log: LogId) -> Option<Covered> {
+    fn covered(&self, log: LogId) -> Option<CoveredPart> {
         if !self.writes_in_doubt.is_empty() {
             return None;
         }
 
-        let of_group = |kept: &&Vec<Named>| kept.iter().any(|named| named.logs.contains_key(&log));
+        let of_group = |kept: &&Vec<KeptCheckpoint>| kept.iter().any(|named| named.logs.contains_key(&log));
         // An unreadable checkpoint no longer matters once there are two newer ones.
         let kept = self
             .named

@@ -1,13 +1,18 @@
-//! Checks the data directory as a whole before any log is opened: identity, checkpoints and names.
+//! Checks the data directory as a whole before any log is opened.
+//!
+//! A crash, a bad disk or a person may have damaged the identity or a checkpoint, or left unknown files. A
+//! start must deal with that before it relies on these files:
 //!
 //! 1. A decision table selects which of the two identity copies is used. A damaged copy is moved to
-//!    quarantine before it is written again.
-//! 2. The checkpoints of each group are read. Damaged ones that were skipped for an older one are
-//!    moved to quarantine. If a group has no valid checkpoint, its files are not changed.
-//! 3. Entries that belong to no log and no checkpoint are moved to quarantine.
+//!    quarantine (a directory that keeps such data for the operator) before it is written again.
+//! 2. The checkpoints of each raft group are read. If an older checkpoint is used instead of a damaged
+//!    checkpoint, the damaged file is moved to quarantine. If a raft group has no valid checkpoint, this
+//!    check does not change its files.
+//! 3. Unknown entries below `logs` and `checkpoints` are moved to quarantine. The temporary file of an
+//!    unfinished checkpoint is deleted.
 //!
-//! Damage to one group, log or name does not affect the others. Each finding has a table row and is
-//! part of the report.
+//! Damage to one raft group, log or name does not keep the other raft groups and logs from opening. Each
+//! problem that the check finds has a row in a decision table, and is part of the recovery report.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -21,7 +26,7 @@ use super::quarantine::{Quarantine, UNREAD};
 use crate::checkpoint::CheckpointError;
 use crate::checkpoint::store::{self, KEPT};
 use crate::checkpoint::table::{self, CheckpointAction};
-use crate::classifier::table::{MarkSide, Mode, RecoveryAction, Seen, decide};
+use crate::classifier::table::{MarkSide, Mode, Observation, RecoveryAction, decide};
 use crate::core::Core;
 use crate::encryption::key_file;
 use crate::report::DirectoryFinding;
@@ -58,7 +63,7 @@ pub(crate) fn take_identity(
 }
 
 impl Core {
-    /// Reads the checkpoints of every group, so that no file named by them is unlinked.
+    /// Reads the checkpoints of every raft group, so that no file named by them is unlinked.
     pub(crate) fn scan_checkpoints(&self) -> Result<(), CheckpointError> {
         let storage = self.storage.as_ref();
         let data = self.data_dir.as_path();
@@ -68,8 +73,8 @@ impl Core {
                 if seeded!(StopForOneGroup) {
                     return Err(error);
                 }
-                // Nothing is unlinked until a checkpoint of the group can be written. An empty
-                // directory belongs to a group that has ended and is ignored.
+                // Nothing is unlinked until a checkpoint of the raft group can be written. An empty directory
+                // belongs to a raft group that has ended and is ignored.
                 if !storage.list(&dir).is_ok_and(|found| found.is_empty()) {
                     self.retention.mark_write_in_doubt(group);
                 }
@@ -92,7 +97,11 @@ impl Core {
                 Err(error) => {
                     self.retention.mark_unreadable_checkpoint();
                     let lost = self.mode == Mode::Embedded && group == GroupId::META && error.is_all_bad();
-                    let row = if lost { table::decide(0, table::Seen::StartsLost).name } else { error.row() };
+                    let row = if lost {
+                        table::decide(0, table::CheckpointObservation::StartsLost).name
+                    } else {
+                        error.row()
+                    };
                     self.reporter.note(row, dir.clone(), error.to_string());
                 }
             }
@@ -151,8 +160,8 @@ impl Core {
                     let partition = Partition(u32::try_from(partition).ok()?);
                     Some(LogId { generation: Generation(generation), partition })
                 })),
-                // An unreadable directory affects only its own logs. The `blind` flag prevents the
-                // removal of their files.
+                // An unreadable directory affects only its own logs. It counts like an unreadable checkpoint,
+                // so that the files of unopened logs are kept.
                 Err(error) if displacing => {
                     self.retention.mark_unreadable_checkpoint();
                     self.reporter.note("unlisted", path, error.to_string());
@@ -182,7 +191,7 @@ impl Core {
                 (EntryKind::Directory, None) if entry.name == UNREAD => {}
                 (EntryKind::File | EntryKind::Other, None) if key_file::is_name(&entry.name) => {}
                 (EntryKind::File | EntryKind::Directory | EntryKind::Other, _) => {
-                    let row = decide(self.mode, MarkSide::AboveMark, Seen::UnknownName);
+                    let row = decide(self.mode, MarkSide::AboveMark, Observation::UnknownName);
                     if displacing && row.verdict == RecoveryAction::Quarantine {
                         self.displace(row.name, &path, "its name is not that of a log's directory");
                     }

@@ -1,4 +1,8 @@
-//! Unlinks the segment files that `super::retention` no longer keeps.
+//! Deletes the segment files that `super::retention` no longer keeps, and the empty directories of removed
+//! logs.
+//!
+//! A failed deletion only wastes space. So it is logged, and the next call tries again. A caller that still
+//! needs files holds a [`Pin`] on them, which delays their deletion until it is dropped.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -6,7 +10,7 @@ use std::ops::RangeBounds;
 
 use tidelog_wire::ids::LogId;
 
-use super::retention::{Pinned, all_of};
+use super::retention::{PinTarget, all_of};
 use crate::core::Core;
 use crate::locks::Arc;
 use crate::storage::open_files::SegmentKey;
@@ -20,7 +24,7 @@ pub struct Pin {
 }
 
 impl Pin {
-    pub(crate) fn new(core: &Arc<Core>, pinned: Pinned) -> Self {
+    pub(crate) fn new(core: &Arc<Core>, pinned: PinTarget) -> Self {
         Self { number: core.retention.pin(pinned), core: Arc::clone(core) }
     }
 }

@@ -1,4 +1,8 @@
-//! An embedded log that takes record batches from any thread.
+//! An embedded log (a log in a user's own program, without raft) that takes record batches from any thread.
+//!
+//! A log has only one writer, but the threads of a program append at the same time. [`BatchLog`] keeps the
+//! writer behind a lock. Threads that wait until their batches are durable share one write and one sync
+//! (`super::group_commit`).
 
 #[cfg(test)]
 mod tests;
@@ -8,14 +12,14 @@ use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, RaftIndex, TimestampMs};
 
 use super::engine::Engine;
 use super::error::EmbeddedError;
-use super::group_commit::{Group, Pending, Queue};
+use super::group_commit::{CommitRequest, Group, Queue};
 use super::{removal, starts};
 use crate::checkpoint::{LogCheckpoint, LogConfig};
 use crate::locks::{Arc, Mutex, MutexGuard, locked};
 use crate::log::recovery::embedded::recover_embedded;
-use crate::log::shared::LogShared;
+use crate::log::shared::SharedLog;
 use crate::log::{
-    AppendError, AppendManyError, AppendStamp, Appended, LogError, LogReader, LogRecovery, LogWriter,
+    AppendError, AppendManyError, AppendStamp, AppendedBatch, LogError, LogReader, LogRecovery, LogWriter,
     SyncError,
 };
 use crate::storage::parallel::in_parallel;
@@ -30,7 +34,7 @@ pub(crate) struct State {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct BatchLogParts {
     engine: Arc<Engine>,
     state: Mutex<State>,
     queue: Queue,
@@ -46,17 +50,17 @@ pub type OpenedBatchLog = Result<(BatchLog, LogRecovery), EmbeddedError>;
 /// from any thread.
 #[derive(Clone, Debug)]
 pub struct BatchLog {
-    inner: Arc<Inner>,
+    inner: Arc<BatchLogParts>,
 }
 
 /// Fences a log if it is dropped by a panic that began after its creation. A destructor may append
 /// while its thread panics for another reason.
-struct FencesOnPanic<'a> {
-    log: &'a LogShared,
+struct PanicFence<'a> {
+    log: &'a SharedLog,
     was_panicking: bool,
 }
 
-impl Drop for FencesOnPanic<'_> {
+impl Drop for PanicFence<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() && !self.was_panicking {
             self.log.fence();
@@ -105,7 +109,7 @@ impl BatchLog {
         let reader = writer.reader();
         let state = Mutex::new(State { writer, until_space_check: 0 });
         let queue = Queue::new(reader.log(), Arc::clone(&reader.shared.path));
-        let inner = Inner { engine, state, queue, reader, trimming: Mutex::default() };
+        let inner = BatchLogParts { engine, state, queue, reader, trimming: Mutex::default() };
         Self { inner: Arc::new(inner) }
     }
 
@@ -125,11 +129,16 @@ impl BatchLog {
     /// - [`EmbeddedError::Sync`]: the log is fenced, and the next recovery may or may not find the
     ///   batch. After [`SyncError::NotYet`] the log is not fenced and contains the batch, and the
     ///   next sync makes it durable. To append it again would duplicate it.
-    pub fn append_durable(&self, batch: &Batch, now: TimestampMs) -> Result<Appended, EmbeddedError> {
+    pub fn append_durable(&self, batch: &Batch, now: TimestampMs) -> Result<AppendedBatch, EmbeddedError> {
         let log = self.inner.reader.log();
         let outcome = self.inner.queue.submit(Some((batch, now)), |group| self.commit(group));
         self.run_callbacks();
         let outcome = outcome?;
+        debug_assert!(
+            outcome.is_none_or(|appended| appended.last_offset < self.inner.reader.durable_end()),
+            "an append is acknowledged only after its batch is durable"
+        );
+
         // A request with a batch ends with the offsets of the batch or with an error.
         outcome.ok_or(AppendError::Fenced { log }.into())
     }
@@ -139,7 +148,7 @@ impl BatchLog {
     ///
     /// # Errors
     /// [`EmbeddedError::Append`].
-    pub fn append(&self, batch: &Batch, now: TimestampMs) -> Result<Appended, EmbeddedError> {
+    pub fn append(&self, batch: &Batch, now: TimestampMs) -> Result<AppendedBatch, EmbeddedError> {
         let appended = {
             let mut state = self.state();
             let _fencing = self.fences_on_panic();
@@ -156,7 +165,7 @@ impl BatchLog {
         expected: Offset,
         batch: &Batch,
         now: TimestampMs,
-    ) -> Result<Result<Appended, Offset>, EmbeddedError> {
+    ) -> Result<Result<AppendedBatch, Offset>, EmbeddedError> {
         let appended = {
             let mut state = self.state();
             let _fencing = self.fences_on_panic();
@@ -177,13 +186,17 @@ impl BatchLog {
     /// # Errors
     /// As [`LogWriter::append_many`]: for the first batch that was not appended; those before it
     /// were.
-    pub fn append_many(&self, batches: &[Batch], now: TimestampMs) -> Result<Vec<Appended>, AppendManyError> {
+    pub fn append_many(
+        &self,
+        batches: &[Batch],
+        now: TimestampMs,
+    ) -> Result<Vec<AppendedBatch>, AppendManyError> {
         let appended = self.write_all(batches, now);
         self.run_callbacks();
         appended
     }
 
-    fn write_all(&self, batches: &[Batch], now: TimestampMs) -> Result<Vec<Appended>, AppendManyError> {
+    fn write_all(&self, batches: &[Batch], now: TimestampMs) -> Result<Vec<AppendedBatch>, AppendManyError> {
         let mut state = self.state();
         let _fencing = self.fences_on_panic();
         let bytes = batches.iter().map(|batch| batch.bytes().len()).sum();
@@ -211,6 +224,7 @@ impl BatchLog {
         let end = self.inner.reader.end_and_chain().0;
         if self.inner.reader.durable_end() < end {
             self.inner.queue.submit(None, |group| self.commit(group))?;
+            debug_assert!(end <= self.inner.reader.durable_end(), "a sync covers all earlier appends");
         }
         Ok(())
     }
@@ -298,6 +312,10 @@ impl BatchLog {
             known = state.writer.state();
         }
 
+        debug_assert!(
+            known.end <= self.inner.reader.durable_end(),
+            "a checkpoint names only durable records"
+        );
         known.start = known.start.max(to);
         let known = LogCheckpoint::new(state.writer.log(), state.writer.config(), known);
         Ok(LogCheckpoint { damage: state.writer.damage(), ..known })
@@ -317,15 +335,20 @@ impl BatchLog {
 
     /// Created inside the log's lock: a panic may leave the writer half changed, so no later append
     /// may use it.
-    fn fences_on_panic(&self) -> FencesOnPanic<'_> {
-        FencesOnPanic { log: &self.inner.reader.shared, was_panicking: std::thread::panicking() }
+    fn fences_on_panic(&self) -> PanicFence<'_> {
+        PanicFence { log: &self.inner.reader.shared, was_panicking: std::thread::panicking() }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         locked(&self.inner.state)
     }
 
-    fn write(&self, state: &mut State, batch: &Batch, now: TimestampMs) -> Result<Appended, EmbeddedError> {
+    fn write(
+        &self,
+        state: &mut State,
+        batch: &Batch,
+        now: TimestampMs,
+    ) -> Result<AppendedBatch, EmbeddedError> {
         self.check_space(state, batch.bytes().len())?;
         let appended = state.writer.append(batch, stamp(now));
         if appended.is_err() {
@@ -388,11 +411,11 @@ impl BatchLog {
     }
 
     /// Writes the batches of a group in order: with one call, and one more after each failure.
-    fn write_group(&self, state: &mut State, group: &mut [Pending]) {
+    fn write_group(&self, state: &mut State, group: &mut [CommitRequest]) {
         let batches = group.iter().filter_map(|pending| pending.batch.as_ref());
         let bytes = batches.map(|(batch, _)| batch.bytes().len()).sum();
         let space = self.check_space(state, bytes);
-        if let (Ok(()), [Pending { batch: Some((batch, now)), outcome, .. }]) = (&space, &mut *group) {
+        if let (Ok(()), [CommitRequest { batch: Some((batch, now)), outcome, .. }]) = (&space, &mut *group) {
             *outcome = Some(state.writer.append(batch, stamp(*now)).map(Some).map_err(EmbeddedError::from));
         } else if let Err(AppendError::DiskFull { path }) = &space {
             for pending in group.iter_mut().filter(|pending| pending.batch.is_some()) {
@@ -411,7 +434,7 @@ impl BatchLog {
 /// Appends the batches of a group with one call up to the first that fails, and continues behind
 /// it. After a failed write it stops: that write carried many batches, and how much of it is on the
 /// disk is unknown.
-fn write_many(writer: &mut LogWriter, group: &mut [Pending], queue: &Queue) {
+fn write_many(writer: &mut LogWriter, group: &mut [CommitRequest], queue: &Queue) {
     let mut rest = group;
     loop {
         let batches = rest.iter().filter_map(|pending| pending.batch.as_ref());

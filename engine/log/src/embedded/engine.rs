@@ -1,4 +1,6 @@
 //! The engine of embedded logs: one data directory with any number of logs.
+//!
+//! It is for programs without a raft log. The segment files are the only durable copy of their records.
 
 use std::ops::Deref;
 use std::path::Path;

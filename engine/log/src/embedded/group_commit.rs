@@ -1,21 +1,25 @@
 //! Group commit: threads that append at the same time share one write and one sync.
 //!
-//! 1. Each thread puts a [`Pending`] request into the queue. If no thread leads, it becomes the
-//!    leader; otherwise it sleeps until it is woken.
-//! 2. The leader takes the whole queue as its group, writes the batches of the group with one call,
-//!    and syncs. Meanwhile the next group forms: the more threads wait, the more requests one sync
-//!    serves. The leader never waits for more requests.
-//! 3. When the leader drops its group, it wakes each thread of the group with its outcome, and then
-//!    wakes the first thread of the next group as the new leader. Each thread is woken once. In
-//!    this order the threads of the first group can append again before the next group is closed.
-//!    No benchmark has shown how much that helps.
+//! A sync takes much longer than a write. With one sync for each append, more threads would not append more.
+//! So one thread, the leader, does the work for a group of waiting requests. (Neither word has its raft
+//! meaning here.)
 //!
-//! If a leader panics, its group is dropped too: threads without an error are told that the outcome
-//! of their batch is unknown, and another thread leads. The caller that lent the task to the leader
-//! fences the log.
+//! 1. Each thread puts a [`CommitRequest`] into the queue. If no thread leads, it becomes the leader;
+//!    otherwise it sleeps until it is woken.
+//! 2. The leader takes the whole queue as its group, writes the batches of the group with one call, and
+//!    syncs. Meanwhile the next group forms: the more threads wait, the more requests one sync serves. The
+//!    leader never waits for more requests.
+//! 3. When the leader drops its group, it wakes each thread of the group with its outcome, and then wakes the
+//!    first thread of the next group as the new leader. Each thread is woken once. In this order the threads
+//!    of the first group can append again before the next group is closed. No benchmark has shown how much
+//!    that helps.
 //!
-//! The queue reuses its wakers and lists. So a request allocates nothing once as many threads have
-//! waited at once as ever will.
+//! If a leader panics, its group is dropped too: threads without an error are told that the outcome of their
+//! batch is unknown, and another thread leads. The code that writes and syncs the group then fences the log,
+//! which refuses all further appends.
+//!
+//! The queue reuses its wakers and lists. So a request allocates memory only if more threads wait than ever
+//! before.
 //!
 //! Not here: how a group is written and synced (`crate::embedded`).
 
@@ -27,17 +31,17 @@ use tidelog_wire::ids::{LogId, TimestampMs};
 
 use super::error::EmbeddedError;
 use crate::locks::{Arc, Condvar, Mutex, PoisonError, locked};
-use crate::log::{AppendError, Appended, SyncError};
+use crate::log::{AppendError, AppendedBatch, SyncError};
 
 /// Wakers kept for later threads.
 const SPARE_WAKERS_MAX: usize = 256;
 
 /// The outcome of a request: the offsets of its batch, if it had one.
-pub(crate) type Outcome = Result<Option<Appended>, EmbeddedError>;
+pub(crate) type Outcome = Result<Option<AppendedBatch>, EmbeddedError>;
 
 /// A request of one thread to make something durable.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct CommitRequest {
     /// A batch and its append time. `None`: everything that was appended before.
     pub(crate) batch: Option<(Batch, TimestampMs)>,
     /// The outcome; `None` until the leader knows it.
@@ -54,13 +58,13 @@ struct Waker {
 
 #[derive(Debug, Default)]
 struct WakerState {
-    wake: Option<Wake>,
+    wake: Option<WakeReason>,
     is_asleep: bool,
 }
 
 /// Why a thread is woken.
 #[derive(Debug)]
-enum Wake {
+enum WakeReason {
     /// It leads the next group.
     Lead,
     /// Its request has an outcome.
@@ -73,15 +77,15 @@ pub(crate) struct Queue {
     log: LogId,
     /// The log's directory.
     path: Arc<PathBuf>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueueState>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
-    pending: Vec<Pending>,
+struct QueueState {
+    pending: Vec<CommitRequest>,
     /// A thread leads. If none does, the queue is empty.
     has_leader: bool,
-    spare_list: Vec<Pending>,
+    spare_list: Vec<CommitRequest>,
     spare_wakers: Vec<Arc<Waker>>,
 }
 
@@ -89,7 +93,7 @@ struct Waiting {
 #[derive(Debug)]
 pub(crate) struct Group<'a> {
     queue: &'a Queue,
-    pub(crate) pending: Vec<Pending>,
+    pub(crate) pending: Vec<CommitRequest>,
     /// The leader's thread was panicking before, and appends in a destructor.
     was_panicking: bool,
 }
@@ -135,9 +139,10 @@ impl Queue {
     /// Puts a request into the queue. Returns whether the calling thread leads.
     fn enter(&self, batch: Option<(&Batch, TimestampMs)>) -> (Arc<Waker>, bool) {
         let mut waiting = locked(&self.waiting);
+        debug_assert!(waiting.has_leader || waiting.pending.is_empty(), "no request waits without a leader");
         let waker = waiting.spare_wakers.pop().unwrap_or_default();
         let batch = batch.map(|(batch, now)| (batch.clone(), now));
-        waiting.pending.push(Pending { batch, outcome: None, waker: Arc::clone(&waker) });
+        waiting.pending.push(CommitRequest { batch, outcome: None, waker: Arc::clone(&waker) });
         let leads = !waiting.has_leader;
         waiting.has_leader = true;
         (waker, leads)
@@ -154,6 +159,10 @@ impl Queue {
 
     fn group(&self) -> Group<'_> {
         let mut waiting = locked(&self.waiting);
+        debug_assert!(
+            waiting.has_leader && !waiting.pending.is_empty(),
+            "a group has the request of its leader"
+        );
         let next = std::mem::take(&mut waiting.spare_list);
         let pending = std::mem::replace(&mut waiting.pending, next);
         Group { queue: self, pending, was_panicking: std::thread::panicking() }
@@ -166,7 +175,7 @@ impl Drop for Group<'_> {
         let panicking = std::thread::panicking() && !self.was_panicking;
         for pending in self.pending.drain(..) {
             let outcome = pending.outcome.filter(|outcome| !panicking || outcome.is_err());
-            pending.waker.wake(Wake::Done(outcome.unwrap_or_else(|| Err(self.queue.unknown()))));
+            pending.waker.wake(WakeReason::Done(outcome.unwrap_or_else(|| Err(self.queue.unknown()))));
         }
 
         let mut waiting = locked(&self.queue.waiting);
@@ -175,14 +184,18 @@ impl Drop for Group<'_> {
         waiting.has_leader = next.is_some();
         drop(waiting);
         if let Some(next) = next {
-            next.wake(Wake::Lead);
+            next.wake(WakeReason::Lead);
         }
     }
 }
 
 impl Waker {
-    fn wake(&self, wake: Wake) {
+    fn wake(&self, wake: WakeReason) {
         let mut state = locked(&self.state);
+        debug_assert!(
+            state.wake.is_none(),
+            "a thread is not woken again before it has taken the last signal"
+        );
         state.wake = Some(wake);
         let is_asleep = state.is_asleep;
         drop(state);
@@ -198,8 +211,8 @@ impl Waker {
         loop {
             state.is_asleep = state.wake.is_none();
             match state.wake.take() {
-                Some(Wake::Lead) => return None,
-                Some(Wake::Done(outcome)) => return Some(outcome),
+                Some(WakeReason::Lead) => return None,
+                Some(WakeReason::Done(outcome)) => return Some(outcome),
                 None => state = self.woken.wait(state).unwrap_or_else(PoisonError::into_inner),
             }
         }

@@ -1,4 +1,7 @@
-//! Where an embedded log keeps its key files: twice, in `DATA/keys/<generation>-<partition>/a` and `b`.
+//! Keeps the key files of an encrypted embedded log (a log in a user's own program, without raft).
+//!
+//! If a key file is lost, the records are lost too, and no other node has a copy. So each key file exists
+//! twice, in `DATA/keys/<generation>-<partition>/a` and `b`.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,22 +1,24 @@
-//! Removes a log.
+//! Removes an embedded log (a log in a user's own program, without raft) atomically: after a crash, the log
+//! is either whole or gone.
 //!
-//! Under consensus the files are released to `crate::directory::retention`, since a kept checkpoint may
-//! still name them.
-//!
-//! An embedded log consists only of its files, so a crash must leave either all or none of them:
-//! 1. Its directory is renamed to `DATA/removed-<generation>-<partition>`, durably. From then on
+//! An embedded log consists only of its files. If a crash left some of them, the next start would take them
+//! for a damaged log. So a removal has these steps:
+//! 1. The directory of the log is renamed to `DATA/removed-<generation>-<partition>`, durably. From then on
 //!    the log is gone. A rename needs no disk space, so it also works on a full disk.
-//! 2. The files in it are unlinked, which frees space. So are the keys of the log.
-//! 3. All kept checkpoints forget the start of the log, so the next log of that name begins at
-//!    offset 0.
-//! 4. The directory is removed. It was also the record of an unfinished removal.
+//! 2. The files in that directory are unlinked, which frees space. So are the keys of the log.
+//! 3. The checkpoints, which record where each log starts, are written again without this log, so the next
+//!    log of that name begins at offset 0.
+//! 4. The renamed directory is removed. Until then it shows that the removal is unfinished.
 //!
-//! If the logs lie on another file system than the data directory, the rename is not possible.
-//! Instead an empty directory of that name is created, durably. While it exists, the files in the
-//! log's own directory are to be removed.
+//! If the logs lie on another file system than the data directory, the rename is not possible. Instead an
+//! empty directory of that name is created, durably. While it exists, the files in the log's own directory
+//! are to be removed.
 //!
-//! If the removal is interrupted after step 1, the next start finishes it. So does a repeated
-//! removal, or the next opening of a log with that name.
+//! If the removal is interrupted after step 1, the next start finishes it. So does a repeated removal, or the
+//! next opening of a log with that name.
+//!
+//! Not here: the logs of replicas. Their files are released to `crate::directory::retention`, since a kept
+//! checkpoint may still name them.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -1,27 +1,32 @@
-//! Where the embedded logs start, recorded in checkpoints of group 0. Each trim writes one before
-//! it deletes a file.
+//! Records the log start of each embedded log (a log in a user's own program, without raft). The log start is
+//! the oldest offset that the log keeps.
 //!
-//! Two checkpoints are kept. **If both are damaged, recovery takes the positions of the logs from
-//! their files:**
-//! 1. The newest file of a log says where the log ends: by its frames, or by a header alone, which
-//!    a purge leaves for this purpose (`LogWriter::record_log_end`). That file is durable before a
-//!    trim is recorded, and no trim deletes it. So no offset is assigned twice, not even in a log
-//!    whose records were all purged. A log without files has assigned no offset.
-//! 2. Nothing says where the log starts. Recovery takes the lowest file name in its directory. So
-//!    it deletes nothing for lack of a record. Trimmed records whose file still exists return, and
-//!    the gap above such a file reads as damaged. The report names both, and the next trim removes
-//!    them. A trim frees space; it does not promise that its records are never seen again.
-//! 3. If a header does not verify, recovery uses the file name, unless the file belongs to another
-//!    log or contains only zeros, as after a crash while the file was created. An end that is too
-//!    high costs offsets; one that is too low would assign offsets again.
-//! 4. Recovery records the result at once, for all logs, in a new checkpoint. Then it moves the
-//!    damaged ones to quarantine and writes another one. A crash before the first is durable
-//!    repeats all this from the same files; after it, the next start uses the first. If no
-//!    checkpoint can be written, the result holds for this start, and the next one repeats the
-//!    work.
-//! 5. A disk that refused a read may succeed later, so recovery reads all checkpoints once more
-//!    before it uses the files. It records nothing while a log cannot be listed: that log would
-//!    seem never to have been trimmed.
+//! A trim (a request to remove the records below an offset) may raise the log start to the middle of a
+//! segment, or remove every record, which is called a purge. The segment files alone do not show where the
+//! log starts then. So each trim writes a checkpoint with the starts of all logs before it deletes a file.
+//! These checkpoints have the raft group number 0, although no raft runs here.
+//!
+//! Two checkpoints are kept. **If both are damaged, recovery takes the positions of the logs from their
+//! files:**
+//! 1. The newest file of a log says where the log ends: by its batches, or by a header alone, which a purge
+//!    leaves for this purpose (`LogWriter::record_log_end`). That file is durable before a trim is recorded,
+//!    and no trim deletes it. So no offset is assigned twice, not even in a log whose records were all
+//!    purged. A log without files has assigned no offset.
+//! 2. Nothing says where the log starts. Recovery takes the lowest file name in its directory. So it deletes
+//!    no file just because the recorded start is lost. Trimmed records whose file still exists return, and
+//!    the gap above such a file reads as damaged. The report names both, and the next trim removes them. A
+//!    trim frees space; it does not promise that its records are never seen again.
+//! 3. If a header does not verify, recovery uses the file name, unless the file belongs to another log or
+//!    contains only zeros, as after a crash while the file was created. An end that is too high costs
+//!    offsets; an end that is too low would assign offsets again.
+//! 4. Recovery records the result at once, for all logs, in a new checkpoint. Then it moves the damaged
+//!    checkpoints to quarantine (a directory that keeps such data for the operator) and writes a second
+//!    checkpoint. After a crash, the next start uses the first new checkpoint if that was durable, and else
+//!    repeats all steps from the same files. If no checkpoint can be written, the result holds for this
+//!    start, and the next start repeats the work.
+//! 5. A disk that refused a read may succeed later, so recovery reads all checkpoints once more before it
+//!    uses the files. It records nothing while a log cannot be listed: that log would seem never to have been
+//!    trimmed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -32,7 +37,7 @@ use tidelog_wire::ids::{Chain, GroupId, LogId, Offset, RaftIndex, Term, Timestam
 
 use super::error::EmbeddedError;
 use crate::checkpoint::store::{self, KEPT};
-use crate::checkpoint::table::{self, CheckpointAction, Seen};
+use crate::checkpoint::table::{self, CheckpointAction, CheckpointObservation};
 use crate::checkpoint::{
     Checkpoint, CheckpointError, CheckpointFault, EntryId, LogCheckpoint, LogConfig, LogState, Members,
 };
@@ -208,7 +213,7 @@ impl LogStarts {
 
     fn take_from_files(&self, starts: &mut Starts, log: LogId) -> io::Result<()> {
         let Some(state) = self.state_by_files(log)? else { return Ok(()) };
-        let row = table::decide(0, Seen::StartsLost).name;
+        let row = table::decide(0, CheckpointObservation::StartsLost).name;
         let said = format!("taken to start at {}, and to end at {} or above", state.start, state.end);
         self.core.reporter.note(row, self.core.log_dir(log), said);
         starts.logs.insert(log, LogCheckpoint::new(log, LogConfig::default(), state));
@@ -326,8 +331,8 @@ impl LogStarts {
         (0..if known { KEPT } else { 0 }).try_for_each(|_| self.write(&mut starts))
     }
 
-    /// Writes a checkpoint. Deletes no segment: other trims wait for the lock that the caller
-    /// holds.
+    /// Writes a checkpoint. Deletes no segment, because that is slow and other trims wait for the lock that
+    /// the caller holds.
     fn write(&self, starts: &mut Starts) -> Result<(), CheckpointError> {
         if !starts.unlisted.is_empty() {
             self.take_all_from_files(starts)?;

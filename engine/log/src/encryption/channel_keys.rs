@@ -1,4 +1,7 @@
 //! The keys of one channel, which encrypt and decrypt its batches.
+//!
+//! A channel gets new keys over time, and its old batches must stay readable. So each batch names its key by
+//! id, and [`ChannelKeys`] has all keys of the channel.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,9 +17,9 @@ use crate::seeded;
 
 /// One key of a channel. Cheap to clone. `Debug` shows only its id.
 #[derive(Clone)]
-pub struct ChannelKey(Arc<Opened>);
+pub struct ChannelKey(Arc<KeyMaterial>);
 
-struct Opened {
+struct KeyMaterial {
     id: KeyId,
     number: u32,
     bytes: Zeroizing<[u8; KEY_BYTES]>,
@@ -29,7 +32,7 @@ impl ChannelKey {
     pub(super) fn new(id: KeyId, number: u32, bytes: &[u8; KEY_BYTES]) -> Self {
         let secret = Secret::new(bytes);
         let checksums = secret.hasher(Purpose::Checksum);
-        Self(Arc::new(Opened { id, number, bytes: Zeroizing::new(*bytes), secret, checksums }))
+        Self(Arc::new(KeyMaterial { id, number, bytes: Zeroizing::new(*bytes), secret, checksums }))
     }
 
     pub(super) fn bytes(&self) -> &[u8] {

@@ -1,7 +1,11 @@
-//! The file that keeps one [`WrappedKey`] beside the records, on a disk or in the archive.
+//! The key file, which keeps one [`WrappedKey`] beside the records, on a disk or in the archive.
 //!
-//! Its name has the ids of the key and of the master key, and these decide its bytes. So a file never changes: a
-//! rotation adds files. A checksum tells damage from a wrong master key.
+//! Encrypted records are useless without their channel key. So that key is stored with them, wrapped
+//! (encrypted) by a master key.
+//!
+//! The name of the file has the id of the channel key and the id of the master key. These two keys determine
+//! its bytes. So a file never changes, and a rotation (a change to a new master key) writes files with new
+//! names. A checksum lets a reader distinguish a damaged file from a wrong master key.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,7 @@
-//! The keys that an operator gives. They wrap and open the keys of channels.
+//! The master keys, which an operator gives to a node or a program.
+//!
+//! The keys of channels are stored beside the records, so they must be encrypted themselves. Master keys wrap
+//! (encrypt) and open these keys. They encrypt no record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,6 +1,8 @@
-//! What master keys and channel keys have in common: 32 secret bytes, and the keys that HKDF derives from them.
+//! What master keys and channel keys have in common: 32 secret bytes, from which further keys are derived.
 //!
-//! Each purpose has its own label, so a ciphertext or a hash of one purpose is useless for another.
+//! One secret serves several purposes, such as encrypting batches and computing checksums. A ciphertext or a
+//! hash of one purpose must be useless for another purpose. So each purpose derives its own key with its own
+//! label, by HKDF ([RFC 5869](https://www.rfc-editor.org/rfc/rfc5869)).
 
 use std::fmt;
 

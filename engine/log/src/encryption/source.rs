@@ -1,10 +1,11 @@
-//! Where master keys come from: a file, or the output of a command. Servers and tools load them with this code.
+//! Loads master keys from a file, or from the output of a command. Servers and tools use this code.
 //!
-//! A command reaches any key service. It runs in a process group of its own, so a timeout also ends the rest of a
-//! pipeline. Its output counts only if it exits with 0.
+//! Operators keep their keys in many different key services, and a command can reach any of them. The command
+//! runs in a process group of its own, so a timeout also ends the rest of a pipeline. The command's output
+//! counts only if it exits with 0.
 //!
-//! The text of a command and its standard error may have secrets, so no error repeats them. The keys pass through one
-//! buffer, which never grows and is overwritten at the end.
+//! The text of a command and its standard error may have secrets, so no error repeats them. The keys pass
+//! through one buffer, which never grows and is overwritten at the end.
 #![expect(clippy::disallowed_methods, reason = "the simulator passes keys, and never loads them")]
 
 use std::fmt;

@@ -8,15 +8,15 @@ use tidelog_wire::ids::{
     ClusterId, Generation, GroupId, Incarnation, LeaderEpoch, NodeId, Offset, Partition, RaftIndex,
     TimestampMs,
 };
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use super::*;
 use crate::checkpoint::{Checkpoint, CheckpointError, EntryId, LogCheckpoint, LogConfig, Members, store};
 use crate::directory::{NewIdentity, Options};
 use crate::locks::Arc;
-use crate::log::compaction::Compacted;
-use crate::log::writing::writer::Active;
-use crate::log::{AppendError, AppendStamp, Appended, LogWriter, SyncError};
+use crate::log::compaction::CompactionProgress;
+use crate::log::writing::writer::ActiveSegment;
+use crate::log::{AppendError, AppendStamp, AppendedBatch, LogWriter, SyncError};
 use crate::producers::ProducerTable;
 use crate::replica::Engine;
 use crate::segment::state::SegmentState;
@@ -38,11 +38,11 @@ fn engine() -> Arc<Engine> {
 
 fn batch() -> Batch {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(builder.push(TimestampMs(1), None, Some(b"paid"), &[]), Ok(Pushed::Taken));
+    assert_eq!(builder.push(TimestampMs(1), None, Some(b"paid"), &[]), Ok(PushOutcome::Taken));
     builder.build(None).unwrap()
 }
 
-fn append(writer: &mut LogWriter, entry: u64) -> Result<Appended, AppendError> {
+fn append(writer: &mut LogWriter, entry: u64) -> Result<AppendedBatch, AppendError> {
     let raft_index = RaftIndex(entry);
     let append_time = TimestampMs(1);
     let leader_epoch = LeaderEpoch(1);
@@ -73,7 +73,7 @@ fn breaks(invariant: LogInvariant, change: impl FnOnce(&mut LogWriter)) {
     writer.sync_target().run().unwrap();
 }
 
-fn active(writer: &LogWriter) -> &Active {
+fn active(writer: &LogWriter) -> &ActiveSegment {
     writer.active.as_ref().unwrap()
 }
 
@@ -156,7 +156,7 @@ fn a_checkpoint_that_nobody_could_read_is_not_written() {
             state,
             producers,
             damage,
-            compacted: Compacted::default(),
+            compacted: CompactionProgress::default(),
             closed: false,
         }];
 

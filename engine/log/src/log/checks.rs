@@ -1,11 +1,15 @@
-//! Checks the invariants of an open log (`crate::invariants`).
+//! Checks the invariants of an open log, in release builds too (`crate::invariants`).
+//!
+//! A bug or damaged memory must not put a wrong frame or footer into a file. So the writer compares the end
+//! of the log with the end of its active segment before it writes. If a check fails, the log refuses all
+//! further writes.
 
 use tidelog_wire::ids::Offset;
 
 use super::segments::SegmentFacts;
 use super::shared::View;
-use super::writing::plan::Planned;
-use super::writing::writer::{Active, LogWriter};
+use super::writing::plan::PlannedFrame;
+use super::writing::writer::{ActiveSegment, LogWriter};
 use crate::invariants::{BrokenLog, Contradiction, LogInvariant, at_most, check, equal};
 use crate::segment::state::{SegmentEvent, SegmentState};
 use crate::storage::Position;
@@ -49,7 +53,7 @@ impl SegmentFacts {
 impl LogWriter {
     /// Checks that the `planned` frames continue the log, before they are written. The segment
     /// knows its end independently of the log.
-    pub(crate) fn check_next(&self, planned: &[Planned]) -> Result<(), BrokenLog> {
+    pub(crate) fn check_next(&self, planned: &[PlannedFrame]) -> Result<(), BrokenLog> {
         let (Some(next), Some(active)) = (planned.first(), &self.active) else { return Ok(()) };
         let (Offset(end), Position(position)) = active.segment.end();
         let view = self.shared.view();
@@ -64,7 +68,7 @@ impl LogWriter {
     }
 
     /// Checks that the footer of the active segment would state the end of the log.
-    pub(crate) fn check_footer(&self, active: &Active) -> Result<(), BrokenLog> {
+    pub(crate) fn check_footer(&self, active: &ActiveSegment) -> Result<(), BrokenLog> {
         let place = self.place();
         let facts = active.segment.facts();
         let Some(known) = facts.summary.as_ref().filter(|known| known.verified) else { return Ok(()) };

@@ -1,40 +1,51 @@
-//! Compaction: keeps only the last record of each key.
+//! Compaction: keeps only the last record of each key, like [log compaction in
+//! Kafka](https://kafka.apache.org/documentation/#compaction).
 //!
-//! The leader of a log proposes a [`CompactionGoal`]. Each replica then compacts its own segments, at its own
-//! pace, with a [`Compaction`]:
-//! 1. It reads the records that were not compacted yet, and remembers the last offset of each key (`keys`). At
-//!    most [`KEYS_MAX`] keys are in memory. If there are more, it does the other steps for the records so far,
-//!    and then begins again.
-//! 2. It reads each sealed segment (`frames`), the oldest first, and writes it again without the records whose key has a
-//!    later one (`rewriting`, `output`). Gaps say which offsets were removed.
-//! 3. It replaces the segment by the new file, with one rename (`replacing`). So a crash leaves the old segment
-//!    or the new one.
+//! A log that holds the current value of each key would grow forever, and retention would remove values that
+//! are still current. So compaction removes a record if a later record has the same key. For example, of
+//! `a=1, b=2, a=3` it keeps `b=2, a=3`, at their original offsets.
+//!
+//! The leader of a log proposes a [`CompactionGoal`]: the offsets up to which all replicas should compact.
+//! Each replica then compacts its own segments, at its own pace, with a [`Compaction`]:
+//! 1. It reads the records that were not compacted yet, and remembers the last offset of each key (`keys`).
+//!    At most [`KEYS_MAX`] keys are in memory. If there are more, it does the other steps for the records so
+//!    far, and then begins again.
+//! 2. It reads each sealed (complete) segment with `frames`, the oldest first, and writes it again without
+//!    the records whose key has a later record (`rewriting`, `output`). A small entry in the file, a gap,
+//!    stands for the removed offsets.
+//! 3. It replaces the segment by the new file, with one rename (`replacing`). So a crash leaves the old
+//!    segment or the new segment.
 //!
 //! **The bytes of a compacted segment depend only on its records and on the goal.** It does not matter in how
-//! many steps a replica got there, or what it had compacted before. So all replicas that have reached the same
-//! goal have the same files.
+//! many steps a replica got there, or what it had compacted before. So all replicas that had the same
+//! segments and have reached the same goal have the same files.
 //!
 //! A record without a value, a tombstone, says that its key was deleted. It stays until every reader that may
-//! have seen the key had time to read the tombstone, too ([`Compacted::tombstones_due`]). It is removed only in
-//! a later run than the older records of its key. So these are gone from the disk before it.
+//! have seen the key had time to read the tombstone, too ([`CompactionProgress::tombstones_due`]). A
+//! tombstone is removed only in a later run than the older records of its key. So these records leave the
+//! disk first, and a crash cannot bring the deleted key back.
 //!
-//! **Transactions.** A goal ends before the oldest open one, so each batch below it has an outcome (`outcomes`). Aborted
-//! records are removed, and replace nothing. A batch that stays loses the attribute of its transaction, so readers need no
-//! outcome for it. A commit is removed like a tombstone, in a later run than that.
+//! **Transactions.** A goal ends before the oldest open transaction, so each batch below the goal is
+//! committed or aborted (`outcomes`). Aborted records are removed, and replace nothing. A batch that stays
+//! loses the attribute of its transaction, so readers need no outcome for it. The control batch of a commit
+//! is removed like a tombstone, in a later run.
 //!
-//! | stays | because |
+//! | what stays | reason |
 //! |---|---|
-//! | records without a key, and batches that this release cannot read | nothing replaces them |
-//! | the header of the last batch of each producer in a segment, as long as tombstones do | it has the last sequence number |
-//! | the control batch of each abort | the archive, or a reader of the old file, may still have its records |
-//! | the newest segment | the end of the log always has a record |
+//! | records without a key, and batches that this release cannot read | Compaction cannot tell that a later record replaces them. |
+//! | the header of the last batch of each producer in a segment, until the tombstones there are removed | The header has the producer's last sequence number. |
+//! | the control batch of each abort | The archive, or a reader of the old file, may still have the aborted records, and needs their outcome. |
+//! | the newest segment | The last offset of the log must keep its record. |
 //!
 //! Keys are compared by a hash of 128 bits, which is only in memory.
 //!
-//! **Encryption.** A changed batch is encrypted again with the same key, and with a salt that is computed from what is left. A batch
-//! that the reader's [cipher](LogReader::with_cipher) cannot decrypt stops the run, because other replicas may read it.
+//! **Encryption.** A changed batch is encrypted again with the same key, and with a salt that is computed
+//! from what is left. A batch that keeps only its header is stored plain. A batch that the reader's
+//! [cipher](LogReader::with_cipher) cannot decrypt stops the run. Other replicas may be able to read that
+//! batch, so keeping it whole would give different files.
 //!
-//! Damage stops a run. If the other replicas have other files by then, a [`Merge`] repairs it.
+//! Damage stops a run. If the other replicas have compacted further by then, their files differ, and a
+//! [`Merge`] repairs the damage.
 //!
 //! Not here: when a log is compacted, and how fast (`node`).
 
@@ -62,7 +73,7 @@ use frames::Frames;
 use keys::Keys;
 pub use merging::{Merge, MergedSegment};
 use outcomes::{Lookup, Role};
-use rewriting::{Rewriting, Rules};
+use rewriting::{Rules, SegmentRewrite};
 
 /// Most keys in memory at a time. One needs about 40 bytes.
 pub const KEYS_MAX: usize = 1_800_000;
@@ -82,7 +93,7 @@ encode_struct!(CompactionGoal { keys, tombstones });
 ///
 /// If it is lost, the replica reads the whole log again, and then has the same files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Compacted {
+pub struct CompactionProgress {
     /// Below this offset, only the last record of each key is left.
     pub keys: Offset,
     /// Below this offset, no tombstones are left.
@@ -93,9 +104,9 @@ pub struct Compacted {
     pub waited_ms: u64,
 }
 
-encode_struct!(Compacted { keys, tombstones, waiting, waited_ms });
+encode_struct!(CompactionProgress { keys, tombstones, waiting, waited_ms });
 
-impl Compacted {
+impl CompactionProgress {
     /// The offset below which tombstones may be removed now. Readers have `kept_ms` to read a tombstone after
     /// the older records of its key were removed.
     #[must_use]
@@ -168,7 +179,7 @@ enum Stage {
     /// Reads the keys from this offset on.
     Keys(Offset, Option<Box<Frames>>),
     /// Rewrites the segment that contains this offset.
-    Segments(Offset, Option<Box<Rewriting>>),
+    Segments(Offset, Option<Box<SegmentRewrite>>),
 }
 
 impl Compaction {
@@ -206,6 +217,7 @@ impl Compaction {
         }
         match &mut self.stage {
             Stage::Keys(next, _) if *next >= self.new.end || self.keys.is_full() => {
+                debug_assert!(self.new.start <= *next, "a run reads the keys in the order of their offsets");
                 self.new.end = self.new.end.min(*next);
                 self.stage = Stage::Segments(Offset::ZERO, None);
                 Ok(CompactionStep::Working { read: 0, written: 0 })
@@ -249,11 +261,16 @@ impl Compaction {
                 };
                 *at = (*at).max(self.reader.first_base());
                 if *at >= end {
+                    debug_assert!(
+                        self.tombstones <= self.new.start,
+                        "a tombstone is removed in a later run than the older records of its key"
+                    );
                     shared.compacted().reach(self.new.end, self.tombstones);
                     return Ok(CompactionStep::Done);
                 }
 
-                let begin = || Ok(Frames::begin(shared, *at)?.map(|frames| Rewriting::new(shared, frames)));
+                let begin =
+                    || Ok(Frames::begin(shared, *at)?.map(|frames| SegmentRewrite::new(shared, frames)));
                 let Some(current) = started(rewriting, begin)? else { return Ok(CompactionStep::Waiting) };
                 let rules = Rules { reader: &self.reader, keys: &self.keys, tombstones: self.tombstones };
                 let step = current.step(shared, &rules, &mut self.lookup, bytes_max)?;
@@ -288,7 +305,7 @@ impl LogReader {
 
     /// How far this replica has compacted the log.
     #[must_use]
-    pub fn compacted(&self) -> Compacted {
+    pub fn compacted(&self) -> CompactionProgress {
         *self.shared.compacted()
     }
 

@@ -1,4 +1,7 @@
-//! The damaged offset ranges of a log, in rising order, neither touching nor overlapping.
+//! The offsets of a log that are damaged on this node.
+//!
+//! Readers must get an error for these offsets, and a repair must know what to fetch. The ranges are kept in
+//! rising order, and ranges that touch or overlap are merged.
 
 use std::ops::Range;
 
@@ -45,6 +48,10 @@ impl Damage {
 
         let at = self.ranges.partition_point(|known| known.start < merged.start);
         self.ranges.insert(at, merged);
+        debug_assert!(
+            self.ranges.is_sorted_by(|one, next| one.end < next.start),
+            "damaged ranges are in rising order, and neither touch nor overlap"
+        );
         true
     }
 

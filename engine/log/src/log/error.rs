@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{ClusterId, LogId, Offset};
 
-use super::Appended;
+use super::AppendedBatch;
 use crate::checkpoint::CheckpointError;
 use crate::directory::quarantine::QuarantineError;
 use crate::encryption::KeyError;
@@ -68,24 +68,24 @@ pub enum LogError {
     )]
     FramesNeeded { path: PathBuf, position: Position },
     /// The log already has a writer.
-    #[error("E0105 log {log} is already open; nothing was changed: close its writer first")]
+    #[error("E0105 {log:#} is already open; nothing was changed: close its writer first")]
     AlreadyOpen { log: LogId },
     /// A bug, or damaged memory. The log is fenced.
     #[error(transparent)]
     Broken(#[from] BrokenLog),
     /// An earlier write or sync of the log failed.
     #[error(
-        "E0120 log {log} is fenced because an earlier write or sync failed; nothing was changed: find that error in the log output and check the disk"
+        "E0120 {log:#} is fenced because an earlier write or sync failed; nothing was changed: find that error in the log output and check the disk"
     )]
     Fenced { log: LogId },
     /// The log was removed.
     #[error(
-        "E0132 log {log} was removed; nothing was changed: look up the channel again, since a new channel of that name has another generation"
+        "E0132 {log:#} was removed; nothing was changed: look up the channel again, since a new channel of that name has another generation"
     )]
     Removed { log: LogId },
     /// The offset is outside the log.
     #[error(
-        "E0121 log {log}: offset {asked} is outside {start}..={end}; nothing was changed: use an offset in that range"
+        "E0121 {log:#}: offset {asked} is outside {start}..={end}; nothing was changed: use an offset in that range"
     )]
     OutOfRange { log: LogId, asked: Offset, start: Offset, end: Offset },
     /// The copy for the quarantine failed, so nothing was cut.
@@ -108,12 +108,12 @@ pub enum LogError {
     StagedFrame { path: PathBuf, position: Position, fault: FrameFault },
     /// Part of the log is missing or damaged on this node.
     #[error(
-        "E0119 log {log}: data from offset {base} on is missing or damaged on this node, so it cannot be sent to another one: fetch it from another replica"
+        "E0119 {log:#}: data from offset {base} on is missing or damaged on this node, so it cannot be sent to another one: fetch it from another replica"
     )]
     CannotServe { log: LogId, base: Offset },
     /// The configuration is invalid.
     #[error(
-        "E0116 log {log}: segment_bytes {found} is outside {min}..={max}; the log was not opened: \
+        "E0116 {log:#}: segment_bytes {found} is outside {min}..={max}; the log was not opened: \
          choose a value in that range"
     )]
     SegmentBytes { log: LogId, found: u64, min: u64, max: u64 },
@@ -127,7 +127,7 @@ pub enum AppendError {
     /// An earlier write or sync failed, so the end of the file is unknown. Nothing of this batch
     /// was written. All appends fail until the log is reopened, which recovers it.
     #[error(
-        "E0107 log {log} is fenced because an earlier write or sync failed, or because its end cannot be read; nothing of \
+        "E0107 {log:#} is fenced because an earlier write or sync failed, or because its end cannot be read; nothing of \
          this batch was written: find the first error of this log and check the disk"
     )]
     Fenced { log: LogId },
@@ -148,12 +148,12 @@ pub enum AppendError {
     Io { path: PathBuf, action: &'static str, source: io::Error },
     /// The frame is longer than the limit. Nothing was written.
     #[error(
-        "E0109 log {log}: the frame of {bytes} bytes exceeds the limit of {max} bytes; nothing was written: send smaller batches"
+        "E0109 {log:#}: the frame of {bytes} bytes exceeds the limit of {max} bytes; nothing was written: send smaller batches"
     )]
     TooLarge { log: LogId, bytes: u64, max: u64 },
     /// The log was removed. Nothing was written.
     #[error(
-        "E0131 log {log} was removed; nothing was written: look up the channel again, since a new channel of that name has another generation"
+        "E0131 {log:#} was removed; nothing was written: look up the channel again, since a new channel of that name has another generation"
     )]
     Removed { log: LogId },
     /// Frames of an earlier run did not match, and moving them to quarantine failed. Nothing was
@@ -167,7 +167,7 @@ pub enum AppendError {
 #[error("{} batches were appended, then the next one failed: {error}", done.len())]
 pub struct AppendManyError {
     /// The appended batches, in order.
-    pub done: Vec<Appended>,
+    pub done: Vec<AppendedBatch>,
     /// The error of the next batch. It and all later batches were not appended. After
     /// [`AppendError::Io`] they may still be in the log after recovery.
     pub error: AppendError,
@@ -179,17 +179,17 @@ pub struct AppendManyError {
 #[expect(missing_docs, reason = "the messages explain the fields")]
 pub enum ReadError {
     /// The offset is outside the readable range.
-    #[error("E0108 log {log}: offset {asked} is outside {start}..={end}: read from an offset in that range")]
+    #[error("E0108 {log:#}: offset {asked} is outside {start}..={end}: read from an offset in that range")]
     OutOfRange { log: LogId, asked: Offset, start: Offset, end: Offset },
     /// The range is damaged on this node.
     #[error(
-        "E0110 log {log}: offsets {}..{} are damaged on this node; the rest of the log is readable: \
+        "E0110 {log:#}: offsets {}..{} are damaged on this node; the rest of the log is readable: \
          read them from another replica, or continue at {}", range.start, range.end, range.end
     )]
     Damaged { log: LogId, range: Range<Offset> },
     /// The disk returns a read error for a range. The rest of the log is readable.
     #[error(
-        "E0124 {path}: the disk cannot read offsets {}..{} of log {log}: {said}; the rest of the log is readable: \
+        "E0124 {path}: the disk cannot read offsets {}..{} of {log:#}: {said}; the rest of the log is readable: \
          check the disk; read them from another replica, or continue at {}", range.start, range.end, range.end
     )]
     Unreadable { log: LogId, range: Range<Offset>, path: PathBuf, said: String },
@@ -197,20 +197,20 @@ pub enum ReadError {
     #[error("E0111 {path}: cannot {action}: {source}: check the disk; until then read from another replica")]
     Io { path: PathBuf, action: &'static str, source: io::Error },
     /// The chain is known only at the ends of batches.
-    #[error("E0112 log {log}: offset {asked} lies inside the batch {}..{}: use its first or its end offset", batch.start, batch.end)]
+    #[error("E0112 {log:#}: offset {asked} lies inside the batch {}..{}: use its first or its end offset", batch.start, batch.end)]
     InsideBatch { log: LogId, asked: Offset, batch: Range<Offset> },
     /// The log was closed and opened again. This handle belongs to the previous session.
-    #[error("E0130 log {log} was reopened after this reader was created: continue with a new reader")]
+    #[error("E0130 {log:#} was reopened after this reader was created: continue with a new reader")]
     Reopened { log: LogId },
     /// A segment failed its check on first use: another cluster or a newer release wrote it, or
     /// moving it to quarantine failed. Nothing of it was returned; the rest of the log is readable.
     #[error(transparent)]
     Unusable(Box<LogError>),
     /// The log was removed.
-    #[error("E0117 log {log} was removed because its channel was deleted: look up the channel again")]
+    #[error("E0117 {log:#} was removed because its channel was deleted: look up the channel again")]
     Removed { log: LogId },
     /// The batch with this offset is intact, but cannot be decrypted. That is no damage, and no repair helps.
-    #[error("{source} (log {log}, offset {offset})")]
+    #[error("{source} ({log:#}, offset {offset})")]
     Key { log: LogId, offset: Offset, source: KeyError },
 }
 

@@ -1,25 +1,27 @@
-//! Checks a segment below the durable mark when it is first used.
+//! Checks an old segment when it is first used, instead of at the start.
 //!
-//! Opening a log reads only the directory entry of such a segment. It was synced and sealed before
-//! the durable mark moved beyond it, so there is nothing to recover, and a log with 100,000 of them
-//! still opens quickly. The checks of recovery are done here instead, **before any byte of the
-//! segment is returned**:
+//! A log with 100,000 segments must still open quickly. A segment below the durable mark (the position up to
+//! which the log is known to be synced) is synced and has its index and footer, so a crash has left nothing
+//! to recover in it. Opening a log therefore reads only the directory entry of such a segment.
 //!
-//! 1. The header, the first frame and the footer are read, through the cache of open files. The
-//!    header must belong to this log and match the first frame. The footer must match the header of
-//!    the next segment, by offset and chain. Each link of the history is thus checked by one
-//!    segment, with a few small reads, once.
-//! 2. If anything does not match, recovery examines the segment, with the same table and the same
-//!    code. It rewrites a missing footer from the frames, moves a segment of another log to
-//!    quarantine, marks damage as a range, and notes unreadable frames as refusals. The findings are
-//!    added to the recovery report. One thread at a time repairs. Users of other segments do not wait.
-//!    A replica then repairs a damaged header (`super::headers`).
-//! 3. A segment may be unusable now: the disk returns read errors, or another cluster or a newer
-//!    release wrote it. The read fails, nothing is changed, and the next use checks the segment
-//!    again.
+//! But the file may have been damaged or replaced since then. So the checks of recovery are done here,
+//! **before any byte of the segment is returned**:
 //!
-//! If the chains of two neighboring segments do not match, the segment that does not continue its
-//! own predecessor is of another history.
+//! 1. The header, the first frame and the footer are read, through the cache of open files. The header must
+//!    belong to this log and match the first frame. The footer must match the header of the next segment, by
+//!    offset and chain (the running hash of the log's history). So each boundary between two segments is
+//!    checked once, with a few small reads.
+//! 2. If anything does not match, recovery examines the segment, with the same decision table and the same
+//!    code as at a start. It rewrites a missing footer from the frames, moves a segment of another log to
+//!    quarantine (a directory that keeps such data for the operator), marks damage as a range, and notes the
+//!    frames that the disk refuses to read. The results are added to the recovery report. One thread at a
+//!    time repairs. Users of other segments do not wait. After that, a replica also repairs a damaged header
+//!    (`super::headers`).
+//! 3. A segment may be unusable now: the disk returns read errors, or another cluster or a newer release
+//!    wrote it. The read fails, nothing is changed, and the next use checks the segment again.
+//!
+//! If the chains of two neighboring segments do not match, the later segment counts as damaged: it belongs to
+//! another history of the log.
 //!
 //! Not here: the batches. They are verified whenever they are read.
 
@@ -29,17 +31,17 @@ use tidelog_wire::ids::{Chain, Offset, TimestampMs};
 
 use super::error::{LogError, ReadError};
 use super::recovery::actions::Recovery;
-use super::recovery::files::Listed;
+use super::recovery::files::ListedFile;
 use super::segments::{Inspection, Segment, SegmentFacts};
-use super::shared::LogShared;
-use crate::classifier::table::{MarkSide, RecoveryAction, Seen};
+use super::shared::SharedLog;
+use crate::classifier::table::{MarkSide, Observation, RecoveryAction};
 use crate::segment;
 use crate::segment::footer::Footer;
 use crate::segment::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::sealed::load_sealed;
 use crate::segment::state::SegmentState;
-use crate::segment::walk::{Depth, Expected, Step, Walk};
+use crate::segment::walk::{Continuation, Depth, Step, Walk};
 use crate::storage::{File, OpenMode, Position};
 
 /// How many earlier segments are searched for one that contains the offset in another file's name.
@@ -56,7 +58,7 @@ struct Neighbours {
     chain_at_end: Option<Chain>,
 }
 
-impl LogShared {
+impl SharedLog {
     /// Checks `segment` if it was not used yet, so that its facts match its file. Afterwards this
     /// costs only a lock.
     ///
@@ -117,7 +119,7 @@ impl LogShared {
         let ours = |header: &SegmentHeader| self.is_header_of(segment, header);
         let Some(header) = segment::read_header(file)?.filter(ours) else { return Ok(None) };
         let Ok((footer, index)) = load_sealed(file, self.tag)? else { return Ok(None) };
-        let begin = Expected { offset: header.base, chain: header.chain_start };
+        let begin = Continuation { offset: header.base, chain: header.chain_start };
         let whole = footer.last_offset.plus(1) == near.next
             && self.leads_in(file, begin, footer.index_position)?
             && self.leads_on(footer.chain_end, near);
@@ -132,7 +134,7 @@ impl LogShared {
     }
 
     /// Whether the first frame continues the history at `begin`.
-    fn leads_in(&self, file: &dyn File, begin: Expected, frames_end: Position) -> io::Result<bool> {
+    fn leads_in(&self, file: &dyn File, begin: Continuation, frames_end: Position) -> io::Result<bool> {
         let mut head = [0; FRAME_HEADER_BYTES];
         file.read_at(FIRST_FRAME, &mut head)?;
         let Ok(header) = FrameHeader::decode(&head) else { return Ok(false) };
@@ -158,7 +160,7 @@ impl LogShared {
         let before = near.before.and_then(|base| self.footer_of(base));
         let chain = before.filter(|own| own.last_offset.plus(1) == segment.base).map(|own| own.chain_end);
         let mut recovery = Recovery::new(&self.core, self.id);
-        let listed = Listed { base: segment.base, path: segment.path(), place: MarkSide::BelowMark };
+        let listed = ListedFile { base: segment.base, path: segment.path(), place: MarkSide::BelowMark };
         let mut taken = recovery.take_sealed(&listed, near.next, chain).map(|_| ());
 
         if let Err(LogError::Io { source, .. }) = &taken
@@ -194,7 +196,7 @@ impl LogShared {
         }
 
         drop(known);
-        let has_bad_header = report.findings.iter().any(|finding| finding.seen == Seen::BrokenHeader);
+        let has_bad_header = report.findings.iter().any(|finding| finding.seen == Observation::BrokenHeader);
         if taken.is_ok() || first {
             self.core.reporter.found_late(report);
         }
@@ -257,7 +259,7 @@ impl LogShared {
     fn displace(&self, base: Offset) -> Result<(), ReadError> {
         let mut recovery = Recovery::new(&self.core, self.id);
         let path = self.path.join(segment::file_name(base));
-        if recovery.judge(&path, Position::ZERO, MarkSide::BelowMark, Seen::Covered)
+        if recovery.judge(&path, Position::ZERO, MarkSide::BelowMark, Observation::Covered)
             == RecoveryAction::Quarantine
         {
             self.core.open_files.close((self.id, base));

@@ -1,21 +1,22 @@
 //! Repairs the damaged header of a segment of a replica.
 //!
-//! Reads need no header, because frames verify by themselves. But snapshots, the archive and compaction do.
-//! A replica with a damaged header cannot even list its files for another one, so it repairs the header alone
-//! if it can:
+//! Reads need no segment header, because each frame (stored batch) has its own checksums. But snapshots, the
+//! archive and compaction need it. A replica with a damaged header cannot even list its files for another
+//! replica. So it rebuilds the header by itself if it can:
 //!
 //! | damage | source of the header | proof |
 //! |---|---|---|
-//! | one byte | the damaged header | only one change of one byte makes its checksum valid |
-//! | more bytes, and no frame is damaged or compacted | the frames | the chain of the first frame |
-//! | any other, or a valid header of another file | another replica | as for damaged records |
+//! | One byte is wrong. | The replica corrects that byte. | Only one change of one byte makes the checksum valid. |
+//! | More bytes are wrong, but no frame is damaged or compacted. | The replica computes the header from the frames. | The frames continue the chain (the running hash of the log's history) in the new header. |
+//! | Any other damage, or the header is that of another file. | The node fetches the segment from another replica. | The copy is verified as in a repair of damaged records. |
 //!
-//! In the first two cases only the 80 bytes of the header are written, after a copy to quarantine. A crash
-//! leaves a header that is right or still damaged. In the last case the first offset of the segment counts
-//! as damage of the file, and all records stay readable.
+//! In the first two cases only the 80 bytes of the header are written, after the old bytes were copied to
+//! quarantine (a directory that keeps such data for the operator). A crash leaves a header that is right or
+//! still damaged. In the last case the first offset of the segment is reported as damaged, so that the node
+//! fetches the segment, but all records stay readable.
 //!
-//! An unreadable header shares its block with the first frame. So the first offset counts as refused, and the node
-//! fetches the segment as for any unreadable record.
+//! An unreadable header shares its block with the first frame. So the first offset counts as unreadable, and
+//! the node fetches the segment as for any unreadable record.
 //!
 //! Not here: index and footer (`super::first_use`), and embedded logs (`crate::offline`).
 
@@ -25,14 +26,14 @@ use tidelog_wire::ids::{Chain, Offset, TimestampMs};
 
 use super::recovery::report::LogRecovery;
 use super::segments::{Inspection, Segment};
-use super::shared::LogShared;
+use super::shared::SharedLog;
 use super::writing::buffer::BufferedFile;
 use crate::classifier::table::Mode;
 use crate::locks::Arc;
 use crate::segment::frame::APPENDED;
 use crate::segment::header::{FIRST_FRAME, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::segment::state::SegmentState;
-use crate::segment::walk::{Depth, Expected, Step, Walk};
+use crate::segment::walk::{Continuation, Depth, Step, Walk};
 use crate::segment::{LogTag, read_header};
 use crate::storage::io_errors::is_refusal;
 use crate::storage::salvage::Salvage;
@@ -51,7 +52,7 @@ struct DamagedFile {
     stored: HeaderBytes,
 }
 
-impl LogShared {
+impl SharedLog {
     /// Whether `header` names this segment.
     pub(super) fn is_header_of(&self, segment: &Segment, header: &SegmentHeader) -> bool {
         (header.cluster, header.log, header.base) == (self.core.identity.cluster, self.id, segment.base)
@@ -77,7 +78,7 @@ impl LogShared {
         self.mend_header(segment)
     }
 
-    /// As [`LogShared::check_header`]. The caller holds [`LogShared::mending`], so compaction does not
+    /// As [`SharedLog::check_header`]. The caller holds [`SharedLog::mending`], so compaction does not
     /// replace the file meanwhile.
     pub(super) fn mend_header(&self, segment: &Segment) -> bool {
         let Some(damaged) = self.open_damaged(segment) else { return false };
@@ -183,7 +184,7 @@ impl LogShared {
 
 impl DamagedFile {
     fn walk(&self, chain_start: Option<Chain>) -> Walk<'_> {
-        let expected = chain_start.map(|chain| Expected { offset: self.base, chain });
+        let expected = chain_start.map(|chain| Continuation { offset: self.base, chain });
         Walk::new(&self.file, self.tag, Depth::Full, FIRST_FRAME, self.end_position.get(), expected)
     }
 

@@ -1,11 +1,12 @@
-//! Finds the old segments that a log no longer has to keep.
+//! Finds the old segments that retention may remove.
 //!
-//! A log removes whole segment files, oldest first. For each [`Limit`] there is one highest start
-//! that keeps every record within the limit. [`OldSegments`] remembers the size and the times of each
-//! file, so each file is examined once.
+//! A retention limit is a number of bytes, a number of records or an age. But a log can only remove whole
+//! segment files, oldest first. So for each [`Limit`], this module finds the highest segment boundary below
+//! which the limit keeps no record. [`OldSegments`] remembers the size and the times of each file, so each
+//! file is examined once.
 //!
-//! **The age of a record is the time since its append**, because producers may give records any time.
-//! Append times never fall within a log. So the last batch of a segment is its youngest.
+//! **The age of a record is the time since its append**, because producers may give records any time. Append
+//! times never fall within a log. So the last batch of a segment is its youngest.
 //!
 //! Not here: raising the log start (`super::writing`), and when files are deleted
 //! (`crate::directory::retention`).
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 
 use tidelog_wire::ids::{Offset, TimestampMs};
 
-use super::reading::locate::Located;
+use super::reading::locate::OffsetLocation;
 use super::reading::reader::LogReader;
 use super::segments::Segment;
 use crate::locks::Arc;
@@ -248,7 +249,7 @@ fn last_append(reader: &LogReader, base: Offset, end: Offset) -> Option<Timestam
     let last = end.get().checked_sub(1).map(Offset).filter(|last| *last >= base)?;
     let open = shared.open_segment(&segment).ok()?;
     match shared.locate(&segment, &open, last).ok()? {
-        Located::Frame(walked) | Located::Removed(walked) => Some(walked.header.append_time),
-        Located::Damaged(_) => None,
+        OffsetLocation::Frame(walked) | OffsetLocation::Removed(walked) => Some(walked.header.append_time),
+        OffsetLocation::Damaged(_) => None,
     }
 }

@@ -1,12 +1,12 @@
-//! Opens logs, and ends their sessions when they are removed.
+//! Opens logs, and invalidates the handles of a log when it is removed.
 //!
-//! A log is reserved, recovered and given its writer. If two threads open the same log, one of them
-//! gets an error.
+//! Two writers would destroy a log. So a log is first reserved for one thread, then recovered, and then given
+//! its writer. If two threads open the same log, one thread gets an error.
 //!
-//! Logs are independent, so each thread takes the next one and recovers it alone. Opening mostly
-//! waits for the disk. More threads than processors are useful as long as the device handles
-//! parallel requests. With one thread, everything runs on the caller's thread in the given order,
-//! which makes simulated starts repeatable.
+//! A node may have to open thousands of logs. Logs are independent, so each thread takes the next log and
+//! recovers it alone. Opening mostly waits for the disk, so more threads than processors are useful as long
+//! as the device handles parallel requests. With one thread, everything runs on the caller's thread in the
+//! given order, which makes simulated starts repeatable.
 //!
 //! Not here: what recovery decides about a log (`crate::log::recovery`).
 
@@ -15,10 +15,10 @@ use std::collections::VecDeque;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::error::LogError;
-use super::recovery::actions::{Recovered, Standing};
+use super::recovery::actions::{RecoveredLog, RecoveredState};
 use super::recovery::report::LogRecovery;
-use super::sessions::{Ended, Removal, Reservation};
-use super::shared::{LogShared, View};
+use super::sessions::{Removal, Reservation, SessionEnd};
+use super::shared::{SharedLog, View};
 use super::writing::writer::LogWriter;
 use crate::checkpoint::LogConfig;
 use crate::data_directory::DataDirectory;
@@ -33,7 +33,7 @@ impl DataDirectory {
         &self,
         log: LogId,
         config: LogConfig,
-        recover: impl FnOnce() -> Result<Recovered, LogError>,
+        recover: impl FnOnce() -> Result<RecoveredLog, LogError>,
     ) -> OpenedLog {
         let opened = self.reserve(log, config).and_then(|reserved| {
             self.core.retention.opened(log);
@@ -55,9 +55,14 @@ impl DataDirectory {
         self.core.sessions.reserve(log).ok_or(LogError::AlreadyOpen { log })
     }
 
-    fn give_writer(&self, log: LogId, config: LogConfig, recovered: Recovered) -> (LogWriter, LogRecovery) {
+    fn give_writer(
+        &self,
+        log: LogId,
+        config: LogConfig,
+        recovered: RecoveredLog,
+    ) -> (LogWriter, LogRecovery) {
         let dir_made = !recovered.segments.is_empty();
-        let Standing { start, end, chain, append_time, epochs } = recovered.standing;
+        let RecoveredState { start, end, chain, append_time, epochs } = recovered.standing;
         let segments = recovered.segments;
         let segment_bytes = config.segment_bytes;
         let view = View {
@@ -73,7 +78,7 @@ impl DataDirectory {
             transactions: Default::default(),
         };
 
-        let shared = Arc::new(LogShared::new(Arc::clone(&self.core), log, view, recovered.damage));
+        let shared = Arc::new(SharedLog::new(Arc::clone(&self.core), log, view, recovered.damage));
         shared.note_unread(&recovered.report.unread);
         if recovered.report.read_only.is_some() {
             shared.fence();
@@ -105,7 +110,7 @@ impl DataDirectory {
     pub(crate) fn begin_removal(&self, log: LogId) -> Result<Removal<'_>, LogError> {
         let removal = self.core.sessions.remove(log).ok_or(LogError::AlreadyOpen { log })?;
         if let Some(latest) = &removal.latest {
-            latest.end(Ended::Removed);
+            latest.end(SessionEnd::Removed);
         }
         self.core.open_files.close_log(log);
         Ok(removal)

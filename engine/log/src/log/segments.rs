@@ -1,9 +1,12 @@
 //! The segments of an open log, by base offset.
 //!
-//! For a segment below the durable mark that was not used yet, only the base offset is known. Its
-//! file name follows from it, and it ends where the next segment begins. A caller that wants to use
-//! it gets a [`Segment`], whose facts are determined by a check on first use (`super::first_use`)
-//! and kept afterwards.
+//! A log may have too many segments to open them all at a start. So for a segment below the durable mark (the
+//! position up to which the log is known to be synced) that was not used yet, only the base offset is known.
+//! Its file name follows from the base offset, and it ends where the next segment begins.
+//!
+//! A caller that wants to use the segment gets a [`Segment`]. A check on first use reads its facts, such as
+//! its end and its largest timestamp, from the file (`super::first_use`), and the segment keeps them
+//! afterwards.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,24 +1,27 @@
-//! The open logs of an engine, and the handles of earlier sessions.
+//! Tracks which logs of an engine are open, and invalidates the handles of a log that was removed or
+//! reopened.
 //!
-//! A session lasts from the opening of a log to its removal or next opening. A log has one writer
-//! at a time; a log that is being opened counts as taken. Readers and sync jobs may outlive their
-//! writer. When the log is removed or opened again, their session ends: they get an error and never
-//! see files of the next session. So only the latest session of each log is kept here, and only
-//! while it has handles.
+//! A log may have only one writer at a time. But readers and sync jobs may outlive their writer, and the
+//! files of the log may have been replaced by then.
 //!
-//! Each session has a unique number. Caches of its files use it as part of their key.
+//! So each opening of a log begins a session, which lasts until the log is removed or opened again. When a
+//! session ends, its readers get an error, and never see the files of the next session. Only the latest
+//! session of each log is kept here, and only while it has handles. No second thread can open a log that is
+//! being opened.
+//!
+//! Each session has a unique number. Caches of its files use that number as part of their key.
 
 use std::collections::BTreeMap;
 
 use tidelog_wire::ids::{LogId, Partition};
 
-use super::shared::LogShared;
+use super::shared::SharedLog;
 use crate::locks::atomic::{AtomicU64, Ordering};
 use crate::locks::{Arc, Mutex, Weak, locked};
 
 /// How the session of a log ended. All of its handles are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum SessionEnd {
     /// The log was removed.
     Removed,
     /// The log was closed and opened again.
@@ -27,7 +30,7 @@ pub(crate) enum Ended {
 
 /// State of the write access to a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Taken {
+enum WriteAccess {
     #[default]
     No,
     /// A thread is opening the log or moving its files.
@@ -38,11 +41,11 @@ enum Taken {
 
 #[derive(Debug, Default)]
 struct SessionState {
-    taken: Taken,
+    taken: WriteAccess,
     /// Number of removals in progress. The log cannot be opened before they end.
     removers: u32,
     /// The latest session and its number.
-    latest: Option<(u64, Weak<LogShared>)>,
+    latest: Option<(u64, Weak<SharedLog>)>,
 }
 
 /// The logs that are open or still have readers.
@@ -63,10 +66,10 @@ impl LogSessions {
     pub(crate) fn reserve(&self, log: LogId) -> Option<Reservation<'_>> {
         let mut logs = locked(&self.logs);
         let known = logs.entry(log).or_default();
-        if known.taken != Taken::No || known.removers > 0 {
+        if known.taken != WriteAccess::No || known.removers > 0 {
             return None;
         }
-        known.taken = Taken::Reserved;
+        known.taken = WriteAccess::Reserved;
         Some(Reservation { sessions: self, log })
     }
 
@@ -75,7 +78,7 @@ impl LogSessions {
     pub(crate) fn remove(&self, log: LogId) -> Option<Removal<'_>> {
         let mut logs = locked(&self.logs);
         let known = logs.entry(log).or_default();
-        if known.taken == Taken::Reserved {
+        if known.taken == WriteAccess::Reserved {
             return None;
         }
         known.removers += 1;
@@ -83,17 +86,29 @@ impl LogSessions {
     }
 
     /// Registers the writer of a log that the caller has reserved. Ends the previous session.
-    pub(crate) fn opened(&self, log: LogId, number: u64, session: &Arc<LogShared>) {
+    pub(crate) fn opened(&self, log: LogId, number: u64, session: &Arc<SharedLog>) {
         let latest = Some((number, Arc::downgrade(session)));
-        let before = locked(&self.logs).insert(log, SessionState { taken: Taken::Open, removers: 0, latest });
+        let before =
+            locked(&self.logs).insert(log, SessionState { taken: WriteAccess::Open, removers: 0, latest });
         debug_assert!(
             before.as_ref().is_none_or(|known| known.removers == 0),
             "no removal begins while log {log} is reserved"
         );
+        debug_assert!(
+            before.as_ref().is_some_and(|known| known.taken == WriteAccess::Reserved),
+            "log {log} gets a writer only from the thread that has reserved it"
+        );
+        debug_assert!(
+            before
+                .as_ref()
+                .and_then(|known| known.latest.as_ref())
+                .is_none_or(|(earlier, _)| *earlier < number),
+            "the session numbers of log {log} rise"
+        );
 
         // Outside the lock: this may drop the last handle, which takes the lock.
         if let Some(before) = before.and_then(|known| known.session()) {
-            before.end(Ended::Reopened);
+            before.end(SessionEnd::Reopened);
         }
     }
 
@@ -103,7 +118,12 @@ impl LogSessions {
         let known = logs.get_mut(&log);
         if let Some(known) = known.filter(|known| known.latest.as_ref().is_some_and(|(of, _)| *of == number))
         {
-            known.taken = Taken::No;
+            debug_assert_eq!(
+                known.taken,
+                WriteAccess::Open,
+                "log {log} stays open as long as its writer exists"
+            );
+            known.taken = WriteAccess::No;
         }
     }
 
@@ -113,12 +133,12 @@ impl LogSessions {
     }
 
     /// The latest session of a log, if it has any handle.
-    pub(crate) fn latest(&self, log: LogId) -> Option<Arc<LogShared>> {
+    pub(crate) fn latest(&self, log: LogId) -> Option<Arc<SharedLog>> {
         locked(&self.logs).get(&log).and_then(SessionState::session)
     }
 
     /// The latest session of each log that has any handle.
-    pub(crate) fn all(&self) -> Vec<Arc<LogShared>> {
+    pub(crate) fn all(&self) -> Vec<Arc<SharedLog>> {
         locked(&self.logs).values().filter_map(SessionState::session).collect()
     }
 
@@ -128,7 +148,7 @@ impl LogSessions {
         let logs = locked(&self.logs);
         let is_open = logs.get(&log).is_some_and(|known| {
             let is_latest = known.latest.as_ref().is_some_and(|(of, _)| *of == number);
-            known.taken == Taken::Open && known.removers == 0 && is_latest
+            known.taken == WriteAccess::Open && known.removers == 0 && is_latest
         });
         let done = is_open.then(work);
         drop(logs);
@@ -139,17 +159,17 @@ impl LogSessions {
     /// told whether no other log of the generation is open either, since they share a directory.
     pub(crate) fn unless_taken(&self, log: LogId, work: impl FnOnce(bool)) {
         let logs = locked(&self.logs);
-        if logs.get(&log).is_none_or(|known| known.taken == Taken::No) {
+        if logs.get(&log).is_none_or(|known| known.taken == WriteAccess::No) {
             let from_first = logs.range(LogId { partition: Partition(0), ..log }..);
             let mut same_generation = from_first.take_while(|(other, _)| other.generation == log.generation);
-            work(same_generation.all(|(_, known)| known.taken == Taken::No));
+            work(same_generation.all(|(_, known)| known.taken == WriteAccess::No));
         }
         drop(logs);
     }
 }
 
 impl SessionState {
-    fn session(&self) -> Option<Arc<LogShared>> {
+    fn session(&self) -> Option<Arc<SharedLog>> {
         self.latest.as_ref()?.1.upgrade()
     }
 }
@@ -165,8 +185,8 @@ pub(crate) struct Reservation<'a> {
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         let mut logs = locked(&self.sessions.logs);
-        if let Some(known) = logs.get_mut(&self.log).filter(|known| known.taken == Taken::Reserved) {
-            known.taken = Taken::No;
+        if let Some(known) = logs.get_mut(&self.log).filter(|known| known.taken == WriteAccess::Reserved) {
+            known.taken = WriteAccess::No;
         }
         forget_unused(&mut logs, self.log);
     }
@@ -178,7 +198,7 @@ pub(crate) struct Removal<'a> {
     sessions: &'a LogSessions,
     log: LogId,
     /// The latest session, if it has any handle.
-    pub(crate) latest: Option<Arc<LogShared>>,
+    pub(crate) latest: Option<Arc<SharedLog>>,
 }
 
 impl Drop for Removal<'_> {
@@ -198,7 +218,7 @@ fn forget_unused(logs: &mut BTreeMap<LogId, SessionState>, log: LogId) {
     let unused = |known: &SessionState| {
         // Not upgraded: the lock is held, and dropping the last handle takes it.
         let has_handles = known.latest.as_ref().is_some_and(|(_, session)| session.strong_count() > 0);
-        known.taken == Taken::No && known.removers == 0 && !has_handles
+        known.taken == WriteAccess::No && known.removers == 0 && !has_handles
     };
     if logs.get(&log).is_some_and(unused) {
         logs.remove(&log);

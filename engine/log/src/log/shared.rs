@@ -1,4 +1,7 @@
-//! State shared by the writer and the readers of a log: its end offsets and its segments.
+//! The state that the writer and the readers of a log share: its offsets, its segments and its damage.
+//!
+//! Readers run on other threads than the writer, and must see the log end, the chain (the running hash of the
+//! log's history) and the segments of one moment. So these are together in a [`View`], behind one lock.
 
 use std::io;
 use std::ops::Range;
@@ -6,15 +9,15 @@ use std::path::PathBuf;
 
 use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset};
 
-use super::compaction::Compacted;
+use super::compaction::CompactionProgress;
 use super::damage::{Damage, Hole};
 use super::error::{AppendError, ReadError};
 use super::reading::hints::Hints;
 use super::reading::refusals::Refusals;
-use super::reading::tail_cache::Following;
-use super::reading::watch::{Visible, Watch};
+use super::reading::tail_cache::TailBudget;
+use super::reading::watch::{Visibility, Watch};
 use super::segments::{Segment, Segments};
-use super::sessions::Ended;
+use super::sessions::SessionEnd;
 use super::writing::buffer::WriteBuffer;
 use crate::classifier::table::Mode;
 use crate::core::Core;
@@ -42,7 +45,7 @@ pub(crate) struct View {
     /// Bytes of the frames that this session has appended.
     pub(crate) appended_bytes: u64,
     /// Why the session has ended.
-    pub(crate) ended: Option<Ended>,
+    pub(crate) ended: Option<SessionEnd>,
     pub(crate) transactions: LogTransactions,
 }
 
@@ -53,11 +56,13 @@ impl View {
     }
 
     /// The first offset that a reader does not see.
-    pub(crate) fn end_for(&self, visible: Visible) -> Offset {
+    pub(crate) fn end_for(&self, visible: Visibility) -> Offset {
         match visible {
-            Visible::Appended => self.end,
-            Visible::Durable => self.durable_end,
-            Visible::Stable => self.transactions.oldest().map_or(self.end, |oldest| oldest.max(self.start)),
+            Visibility::Appended => self.end,
+            Visibility::Durable => self.durable_end,
+            Visibility::Stable => {
+                self.transactions.oldest().map_or(self.end, |oldest| oldest.max(self.start))
+            }
         }
     }
 
@@ -79,7 +84,7 @@ impl View {
 
 /// A log as seen by its writer and its readers.
 #[derive(Debug)]
-pub(crate) struct LogShared {
+pub(crate) struct SharedLog {
     pub(crate) id: LogId,
     pub(crate) tag: LogTag,
     pub(crate) path: Arc<PathBuf>,
@@ -89,7 +94,7 @@ pub(crate) struct LogShared {
     pub(crate) watch: Arc<Watch>,
     pub(crate) buffer: Arc<WriteBuffer>,
     pub(crate) hints: Hints,
-    pub(crate) following: Following,
+    pub(crate) following: TailBudget,
     refusals: Refusals,
     view: Mutex<View>,
     damage: Mutex<Damage>,
@@ -98,14 +103,14 @@ pub(crate) struct LogShared {
     /// The first broken invariant of this session.
     broken: OnceLock<BrokenLog>,
     removed: AtomicBool,
-    compacted: Mutex<Compacted>,
+    compacted: Mutex<CompactionProgress>,
     dir: Mutex<DirSync>,
     syncing: Mutex<()>,
     /// Locked while a segment below the durable mark is repaired or moved to quarantine.
     mending: Mutex<()>,
 }
 
-impl Drop for LogShared {
+impl Drop for SharedLog {
     fn drop(&mut self) {
         self.core.sessions.left(self.id);
     }
@@ -120,7 +125,7 @@ struct DirSync {
     is_new: bool,
 }
 
-impl LogShared {
+impl SharedLog {
     pub(crate) fn new(core: Arc<Core>, id: LogId, view: View, damage: Damage) -> Self {
         if !damage.ranges().is_empty() {
             core.suspects.add(id);
@@ -134,7 +139,7 @@ impl LogShared {
             watch: Arc::default(),
             buffer: Arc::default(),
             hints: Hints::default(),
-            following: Following::default(),
+            following: TailBudget::default(),
             refusals: Refusals::default(),
             view: Mutex::new(view),
             damage: Mutex::new(damage),
@@ -161,7 +166,7 @@ impl LogShared {
     /// Notifies waiting readers that more records are visible. Under consensus the callbacks run
     /// now. For an embedded log they run when the call ends, since its writer holds a lock that
     /// they may need.
-    pub(crate) fn grown(&self, visible: Visible, end: Offset) {
+    pub(crate) fn grown(&self, visible: Visibility, end: Offset) {
         match self.core.mode {
             Mode::Consensus => self.watch.advanced(visible, end),
             Mode::Embedded => self.watch.due(visible, end),
@@ -170,9 +175,9 @@ impl LogShared {
 
     /// Ends the session. Its readers get an error, including those that wait. A removed log takes
     /// no more writes. Sync jobs continue, since callers may still wait for their appends.
-    pub(crate) fn end(&self, how: Ended) {
+    pub(crate) fn end(&self, how: SessionEnd) {
         self.view().ended = Some(how);
-        self.removed.store(how == Ended::Removed, Ordering::Release);
+        self.removed.store(how == SessionEnd::Removed, Ordering::Release);
         self.watch.end();
     }
 
@@ -180,8 +185,8 @@ impl LogShared {
     pub(crate) fn not_ended(&self, view: &View) -> Result<(), ReadError> {
         match view.ended {
             None => Ok(()),
-            Some(Ended::Removed) => Err(ReadError::Removed { log: self.id }),
-            Some(Ended::Reopened) => Err(ReadError::Reopened { log: self.id }),
+            Some(SessionEnd::Removed) => Err(ReadError::Removed { log: self.id }),
+            Some(SessionEnd::Reopened) => Err(ReadError::Reopened { log: self.id }),
         }
     }
 
@@ -245,8 +250,9 @@ impl LogShared {
         locked(&self.mending)
     }
 
-    /// Creates the directory of the log. Under consensus, the next [`LogShared::sync_dir`] syncs its parents: all groups of
-    /// the node would wait for a sync here, and the raft log has the records until a checkpoint.
+    /// Creates the directory of the log. Under consensus, the next [`SharedLog::sync_dir`] syncs its parents:
+    /// all raft groups of the node would wait for a sync here, and the raft log has the records until a
+    /// checkpoint.
     pub(crate) fn create_dir(&self) -> io::Result<()> {
         let storage = self.core.storage.as_ref();
         let base = &self.core.data_dir;
@@ -287,11 +293,12 @@ impl LogShared {
         // The directory is created once, before its first file.
         dir.durable = dir.durable.max(created);
         dir.is_new = false;
+        debug_assert!(dir.durable <= dir.created, "only the names of created files become durable");
         Ok(())
     }
 
     /// How far this replica has compacted the log.
-    pub(crate) fn compacted(&self) -> MutexGuard<'_, Compacted> {
+    pub(crate) fn compacted(&self) -> MutexGuard<'_, CompactionProgress> {
         locked(&self.compacted)
     }
 
@@ -311,7 +318,7 @@ impl LogShared {
         self.refusals.note(range);
     }
 
-    /// Ends the refusals that begin in a range that was read.
+    /// Forgets the read errors of ranges that begin within `read`, which was read successfully.
     pub(crate) fn end_refusals(&self, read: &Range<Offset>) {
         self.refusals.end(read);
     }
@@ -359,7 +366,7 @@ impl LogShared {
         locked(&self.bad_headers)
     }
 
-    /// Adds the first offset of a segment to [`LogShared::bad_headers`]. Returns whether it is new.
+    /// Adds the first offset of a segment to [`SharedLog::bad_headers`]. Returns whether it is new.
     pub(super) fn mark_bad_header(&self, first: Range<Offset>) -> bool {
         self.core.suspects.add(self.id);
         self.bad_headers().mark(first)
@@ -373,7 +380,7 @@ impl LogShared {
         self.bad_headers().at(base).is_some()
     }
 
-    /// The damaged ranges of all segments, also those before the log start, and [`LogShared::bad_headers`].
+    /// The damaged ranges of all segments, also those before the log start, and [`SharedLog::bad_headers`].
     pub(crate) fn file_damage(&self) -> Vec<Range<Offset>> {
         let mut damage = locked(&self.damage).clone();
         let headers = self.bad_headers().ranges();

@@ -1,9 +1,10 @@
-//! The logs that may have damage, so that the search for it visits no healthy log.
+//! The list of logs that may have damage.
 //!
-//! A node asks several times a second which of its logs need a repair. It may have ten thousand, and nearly always none does.
-//! So a log adds itself to this list before it notes a damaged or a refused range.
+//! A node asks several times a second which of its logs need a repair. It may have ten thousand logs, and
+//! nearly always none needs a repair. So the node visits only the logs in this list. A log adds itself before
+//! it notes a damaged or an unreadable range of offsets.
 //!
-//! The list is only a filter: a log stays in it after its repair, until the directory is closed.
+//! The list is only a filter: a log stays in it after its repair, until the data directory is closed.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Writing a log: appends, sealing, syncs and trims.
+//! Writing a log: appends, sealing (completing a full segment), syncs, and trims (raising the log start).
 
 pub(crate) mod ahead;
 pub(crate) mod buffer;

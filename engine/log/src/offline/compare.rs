@@ -1,11 +1,14 @@
-//! Finds the first difference of two copies of a log without reading them completely.
+//! Finds the first difference between two copies of a log.
 //!
-//! The chain of a frame is a hash of the whole history up to it. Two copies are equal up to a frame
-//! if it has the same chain in both. From the first difference on all chains differ, so the
-//! difference is found by bisection over offsets. A frame is found with the sparse index. A segment
-//! without an index is searched by bisection over bytes: the checksum of a frame covers its
-//! position, so the next frame can be recognized from any byte. The number of reads grows with the
-//! logarithm of the log length.
+//! An operator needs to know where two replicas diverge, and reading both logs completely would take too
+//! long.
+//!
+//! Each frame (stored batch) has a chain: a hash of the whole history of the log up to that frame. Two copies
+//! are equal up to a frame if it has the same chain in both. From the first difference on all chains differ,
+//! so the difference is found by bisection over offsets. A frame is found with the sparse index. A segment
+//! without an index is searched by bisection over bytes: the checksum of a frame covers its position, so the
+//! next frame can be recognized from any byte. The number of reads grows with the logarithm of the log
+//! length.
 //!
 //! Damaged frames are skipped, because they are not a different history. `verify` reports them.
 
@@ -23,7 +26,7 @@ use super::target::LogFiles;
 use crate::locks::atomic::{AtomicU64, Ordering};
 use crate::segment::header::FIRST_FRAME;
 use crate::segment::sealed::load_sealed;
-use crate::segment::walk::{Depth, Step, Walk, Walked};
+use crate::segment::walk::{Depth, Step, VerifiedFrame, Walk};
 use crate::segment::{LogTag, header_of};
 use crate::storage::{File, OpenMode, Position, Storage};
 
@@ -35,7 +38,7 @@ const STEPS_MAX: usize = 64;
 
 /// A frame of one copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FrameAt {
+pub struct FrameLocation {
     /// The file.
     pub path: PathBuf,
     /// Position of the frame.
@@ -54,7 +57,7 @@ pub struct Comparison {
     /// The histories are equal up to this offset. `None` if the first common frame already differs.
     pub equal_to: Option<Offset>,
     /// The first frames that differ. `None` if everything that both copies contain is equal.
-    pub difference: Option<[FrameAt; 2]>,
+    pub difference: Option<[FrameLocation; 2]>,
     /// Number of reads.
     pub reads: u64,
     /// Number of bytes read.
@@ -68,7 +71,7 @@ pub struct Comparison {
 pub fn compare(storage: &dyn Storage, one: &LogFiles, other: &LogFiles) -> Result<Comparison, OfflineError> {
     let counter = Arc::new(Counter::default());
     let mut pair =
-        Pair { one: Copied::open(storage, one, &counter)?, other: Copied::open(storage, other, &counter)? };
+        Pair { one: LogCopy::open(storage, one, &counter)?, other: LogCopy::open(storage, other, &counter)? };
     let ranges = [pair.one.range()?, pair.other.range()?];
     let [a, b] = &ranges;
     let start = a.start.max(b.start);
@@ -90,15 +93,15 @@ pub fn compare(storage: &dyn Storage, one: &LogFiles, other: &LogFiles) -> Resul
 }
 
 struct Pair<'a> {
-    one: Copied<'a>,
-    other: Copied<'a>,
+    one: LogCopy<'a>,
+    other: LogCopy<'a>,
 }
 
-enum Look {
+enum Probe {
     /// Both copies have the same chain at the frame that contains the offset. The value is the end
     /// offset of the frame.
     Same(Offset),
-    Differs([FrameAt; 2]),
+    Differs([FrameLocation; 2]),
     /// One copy has no valid frame at or after the offset.
     Unknown,
 }
@@ -108,7 +111,7 @@ impl Pair<'_> {
         &mut self,
         start: Offset,
         end: Offset,
-    ) -> Result<(Option<Offset>, Option<[FrameAt; 2]>), OfflineError> {
+    ) -> Result<(Option<Offset>, Option<[FrameLocation; 2]>), OfflineError> {
         let mut low = start;
         let mut high = end;
         let mut equal_to = None;
@@ -118,27 +121,27 @@ impl Pair<'_> {
         let mut at = Offset(end.get().saturating_sub(1));
         while low < high {
             match self.look(at)? {
-                Look::Same(end) => {
+                Probe::Same(end) => {
                     low = end.max(at.plus(1));
                     equal_to = equal_to.max(Some(end));
                 }
-                Look::Differs(frames) => {
+                Probe::Differs(frames) => {
                     let [one, other] = &frames;
                     high = at.min(one.records.start.max(other.records.start));
                     difference = Some(frames);
                 }
-                Look::Unknown => high = at,
+                Probe::Unknown => high = at,
             }
             at = Offset(low.get().midpoint(high.get().max(low.get())));
         }
         Ok((equal_to, difference))
     }
 
-    fn look(&mut self, offset: Offset) -> Result<Look, OfflineError> {
+    fn look(&mut self, offset: Offset) -> Result<Probe, OfflineError> {
         let mut at = offset;
         for _ in 0..STEPS_MAX {
-            let Some(one) = self.one.frame_at(at)? else { return Ok(Look::Unknown) };
-            let Some(other) = self.other.frame_at(one.records.start)? else { return Ok(Look::Unknown) };
+            let Some(one) = self.one.frame_at(at)? else { return Ok(Probe::Unknown) };
+            let Some(other) = self.other.frame_at(one.records.start)? else { return Ok(Probe::Unknown) };
             if other.records.start >= one.records.end {
                 // The other copy has a hole here.
                 at = other.records.start;
@@ -146,20 +149,20 @@ impl Pair<'_> {
             }
 
             let same = one.records == other.records && one.chain == other.chain;
-            return Ok(if same { Look::Same(one.records.end) } else { Look::Differs([one, other]) });
+            return Ok(if same { Probe::Same(one.records.end) } else { Probe::Differs([one, other]) });
         }
-        Ok(Look::Unknown)
+        Ok(Probe::Unknown)
     }
 }
 
 /// The segments of a copy, opened on first use.
-struct Rungs {
+struct LazySegment {
     base: Offset,
     path: PathBuf,
-    opened: Option<Opened>,
+    opened: Option<OpenSegment>,
 }
 
-struct Opened {
+struct OpenSegment {
     file: Arc<dyn File>,
     /// Upper bound for the end of the frames.
     limit: u64,
@@ -167,22 +170,22 @@ struct Opened {
     known: BTreeMap<Offset, u64>,
 }
 
-struct Copied<'a> {
+struct LogCopy<'a> {
     storage: &'a dyn Storage,
     counter: Arc<Counter>,
     tag: LogTag,
-    segments: Vec<Rungs>,
+    segments: Vec<LazySegment>,
 }
 
-impl<'a> Copied<'a> {
+impl<'a> LogCopy<'a> {
     fn open(
         storage: &'a dyn Storage,
         files: &LogFiles,
         counter: &Arc<Counter>,
     ) -> Result<Self, OfflineError> {
         let asked = files.segments.iter().filter(|segment| files.is_asked(segment.base));
-        let segments: Vec<Rungs> = asked
-            .map(|segment| Rungs { base: segment.base, path: segment.path.clone(), opened: None })
+        let segments: Vec<LazySegment> = asked
+            .map(|segment| LazySegment { base: segment.base, path: segment.path.clone(), opened: None })
             .collect();
         let nothing = || OfflineError::NothingHere { path: files.dir.clone() };
 
@@ -206,21 +209,21 @@ impl<'a> Copied<'a> {
         Ok(start..start)
     }
 
-    fn opened(&mut self, at: usize) -> Result<Option<(&mut Opened, &Path)>, OfflineError> {
+    fn opened(&mut self, at: usize) -> Result<Option<(&mut OpenSegment, &Path)>, OfflineError> {
         let storage = self.storage;
         let tag = self.tag;
         let Some(rungs) = self.segments.get_mut(at) else { return Ok(None) };
         if rungs.opened.is_none() {
             let path = &rungs.path;
             let inner = storage.open(path, OpenMode::Read).map_err(failed(path, "open"))?;
-            let file: Arc<dyn File> = Arc::new(Counted { inner, counter: Arc::clone(&self.counter) });
+            let file: Arc<dyn File> = Arc::new(CountingFile { inner, counter: Arc::clone(&self.counter) });
             let len = file.len().map_err(failed(path, "size"))?;
             let sealed =
                 load_sealed(file.as_ref(), tag).map_err(failed(path, "read index and footer of"))?.ok();
             let limit = sealed.as_ref().map_or(len, |(footer, _)| footer.index_position.get());
             let index = sealed.map(|(_, index)| index).unwrap_or_default();
             let known = index.into_iter().map(|entry| (entry.offset, entry.position.get())).collect();
-            rungs.opened = Some(Opened { file, limit, known });
+            rungs.opened = Some(OpenSegment { file, limit, known });
         }
 
         let path = rungs.path.as_path();
@@ -228,7 +231,7 @@ impl<'a> Copied<'a> {
     }
 
     /// The valid frame that contains `offset`, or the next one after it.
-    fn frame_at(&mut self, offset: Offset) -> Result<Option<FrameAt>, OfflineError> {
+    fn frame_at(&mut self, offset: Offset) -> Result<Option<FrameLocation>, OfflineError> {
         let behind = self.segments.partition_point(|segment| segment.base <= offset);
         for at in behind.saturating_sub(1)..self.segments.len() {
             let tag = self.tag;
@@ -256,13 +259,13 @@ impl<'a> Copied<'a> {
     }
 }
 
-impl Opened {
+impl OpenSegment {
     fn walk(&self, tag: LogTag, from: u64) -> Walk<'_> {
         Walk::new(self.file.as_ref(), tag, Depth::Headers, Position(from), self.limit, None)
     }
 
     /// The first valid batch that ends above `offset`.
-    fn find(&mut self, tag: LogTag, offset: Offset) -> io::Result<Option<Walked>> {
+    fn find(&mut self, tag: LogTag, offset: Offset) -> io::Result<Option<VerifiedFrame>> {
         let mut low = FIRST_FRAME.get();
         let mut high = self.limit;
         loop {
@@ -311,10 +314,15 @@ impl Opened {
     }
 }
 
-fn frame(path: &Path, walked: &Walked) -> Option<FrameAt> {
+fn frame(path: &Path, walked: &VerifiedFrame) -> Option<FrameLocation> {
     let batch = walked.batch?;
     let records = batch.base_offset..batch.end();
-    Some(FrameAt { path: path.to_path_buf(), position: walked.position, records, chain: walked.header.chain })
+    Some(FrameLocation {
+        path: path.to_path_buf(),
+        position: walked.position,
+        records,
+        chain: walked.header.chain,
+    })
 }
 
 /// The log tag of a segment, from its header.
@@ -332,12 +340,12 @@ struct Counter {
 
 /// A file that counts its reads.
 #[derive(Debug)]
-struct Counted {
+struct CountingFile {
     inner: Arc<dyn File>,
     counter: Arc<Counter>,
 }
 
-impl File for Counted {
+impl File for CountingFile {
     fn len(&self) -> io::Result<u64> {
         self.inner.len()
     }

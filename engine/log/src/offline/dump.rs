@@ -1,7 +1,11 @@
-//! Returns the batches of a log as stored in its files, and skips damage.
+//! Returns the batches of a log as its files store them.
 //!
-//! A torn tail that verification cannot judge counts as damage here, and the valid frames behind it are returned.
-//! They may have been acknowledged.
+//! A caller needs all records that are left, also from a damaged log. So a dump skips damage, and continues
+//! behind it.
+//!
+//! Sometimes verification cannot tell whether invalid bytes are a torn tail (an unsynced write that a crash
+//! left incomplete) or damage (`super::verify`). A dump treats such bytes as damage, and returns the valid
+//! batches after them, because these batches may have been acknowledged.
 
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -13,7 +17,7 @@ use tidelog_wire::lengths::{narrow, wide};
 use super::error::{OfflineError, failed};
 use super::finding::Finding;
 use super::target::LogFiles;
-use super::verify::{LogVerdict, Look, is_asked};
+use super::verify::{LogVerdict, LogVerifier, is_asked};
 use crate::classifier::Detail;
 use crate::classifier::label::{Label, Part, SegmentMap};
 use crate::segment::frame::FRAME_HEADER_BYTES;
@@ -23,7 +27,7 @@ use crate::storage::{OpenMode, Position, Storage};
 /// An item of a dump.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the comments of the items explain the fields")]
-pub enum Dumped<'a> {
+pub enum DumpItem<'a> {
     /// A valid batch as stored, the position of its frame, its entry, the time of its append, and the chain behind it.
     Batch {
         path: &'a Path,
@@ -49,9 +53,9 @@ pub fn dump(
     files: &LogFiles,
     wanted: &Range<Offset>,
     progress: &mut dyn FnMut(u64),
-    out: &mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
+    out: &mut dyn FnMut(DumpItem<'_>) -> ControlFlow<()>,
 ) -> Result<(), OfflineError> {
-    let mut look = Look::new(files);
+    let mut look = LogVerifier::new(files);
     look.reads_tails = true;
     let mut done = 0;
     for (at, segment) in files.segments.iter().enumerate() {
@@ -63,7 +67,7 @@ pub fn dump(
             look.segment(storage, at, segment, Detail::Runs);
         }
 
-        let mut dumping = Dumping { storage, files, wanted, out };
+        let mut dumping = Dumper { storage, files, wanted, out };
         if dumping.take(&mut look.verdict, &mut done)?.is_break() {
             return Ok(());
         }
@@ -75,18 +79,18 @@ pub fn dump(
     }
 
     look.end_of_log();
-    let mut dumping = Dumping { storage, files, wanted, out };
+    let mut dumping = Dumper { storage, files, wanted, out };
     dumping.take(&mut look.verdict, &mut done).map(|_| ())
 }
 
-struct Dumping<'a> {
+struct Dumper<'a> {
     storage: &'a dyn Storage,
     files: &'a LogFiles,
     wanted: &'a Range<Offset>,
-    out: &'a mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
+    out: &'a mut dyn FnMut(DumpItem<'_>) -> ControlFlow<()>,
 }
 
-impl Dumping<'_> {
+impl Dumper<'_> {
     /// Passes on everything found since the last call. `done` is the number of segments that were
     /// already passed on.
     fn take(&mut self, verdict: &mut LogVerdict, done: &mut usize) -> Result<ControlFlow<()>, OfflineError> {
@@ -95,7 +99,7 @@ impl Dumping<'_> {
             finding.offsets.as_ref().is_none_or(|lost| lost.end > wanted.start && lost.start < wanted.end)
         };
         for finding in verdict.damage.drain(..).filter(inside) {
-            if is_asked(self.files, &finding.path) && (self.out)(Dumped::Damage(finding)).is_break() {
+            if is_asked(self.files, &finding.path) && (self.out)(DumpItem::Damage(finding)).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -122,7 +126,7 @@ impl Dumping<'_> {
                 Walk::new(file.as_ref(), tag, Depth::Headers, Position(range.start), range.end, None);
             while let Step::Frame(walked) = walk.step().map_err(failed(path, "read"))? {
                 if let Some(offsets) = walked.header.gap()
-                    && (self.out)(Dumped::Removed { offsets, chain: walked.header.chain }).is_break()
+                    && (self.out)(DumpItem::Removed { offsets, chain: walked.header.chain }).is_break()
                 {
                     return Ok(ControlFlow::Break(()));
                 }
@@ -141,7 +145,7 @@ impl Dumping<'_> {
                 let bytes = Bytes::from(bytes);
                 let chain = walked.header.chain;
                 let raft_index = walked.header.raft_index;
-                let found = Dumped::Batch { path, position, raft_index, appended, bytes, chain };
+                let found = DumpItem::Batch { path, position, raft_index, appended, bytes, chain };
                 if (self.out)(found).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }

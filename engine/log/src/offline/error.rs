@@ -1,4 +1,6 @@
-//! Errors of the offline tools. Damage is not an error but a result.
+//! Errors of the offline tools.
+//!
+//! Damage that a tool finds is not an error. The tool returns it as a result.
 
 use std::io;
 use std::path::{Path, PathBuf};

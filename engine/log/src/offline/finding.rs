@@ -1,11 +1,12 @@
-//! A damaged or torn range of a file.
+//! A finding of the offline tools: a range of a file that is damaged, or that a crash left incomplete, with
+//! its lost offsets and its cause.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::{LogId, Offset};
 
-use crate::classifier::label::{Part, Why};
+use crate::classifier::label::{DamageCause, Part};
 
 /// A damaged range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub struct Finding {
     /// Offsets of the lost records, if any.
     pub offsets: Option<Range<Offset>>,
     /// The reason.
-    pub why: Why,
+    pub why: DamageCause,
 }
 
 /// Turns a part into a finding about the file at `path`.

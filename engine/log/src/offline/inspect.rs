@@ -1,5 +1,7 @@
-//! The outline of a segment: its header and footer, or for an unsealed segment the end of its
-//! frames.
+//! Gives a quick outline of a segment: its header, its footer and its last offset.
+//!
+//! For a sealed (complete) segment, it reads only the header, the index and the footer. An unsealed segment
+//! has no footer, so it is read completely to find the end of its batches.
 
 use tidelog_wire::ids::{Chain, Offset};
 

@@ -1,22 +1,28 @@
-//! Repairs the damage that `verify` finds. First makes a plan, and executes it only on request.
+//! Repairs the damage that `verify` finds, with the help of another copy of the log if there is one.
 //!
-//! 1. Each file is repaired in memory: its header is rebuilt, holes are filled from the other copy,
-//!    index and footer are computed from the frames. Each change is a patch over the file. The
-//!    patched file is labelled like any other. A patch is accepted only if the hole is gone and
-//!    nothing else is worse. Then the chain runs from the frames before the hole through the filled
-//!    bytes to the frames after it, and only the original bytes can achieve that.
-//! 2. A hole at the end has no frames after it. It is filled only if the next segment, the footer
-//!    or a checkpoint states the chain at its end.
-//! 3. A torn tail is cut only if nothing valid follows its first bytes, or if a raft log contains
-//!    all of it. A file with valid frames is moved to quarantine only if another one replaces it,
-//!    or if its log is certain. A tail that verification does not judge is filled or left, never cut.
-//! 4. A segment with a wrong name gets its own name back, if that name is free and the neighbors do
-//!    not contradict.
+//! A wrong repair is worse than none. So the tool first makes a plan, and executes it only on request. It
+//! accepts replacement bytes only if the chain, the running hash of the log, proves that they are the
+//! original bytes.
+//!
+//! 1. Each file is repaired in memory: its header is rebuilt, holes (ranges without valid frames, that is,
+//!    stored batches) are filled from the other copy, index and footer are computed from the frames. Each
+//!    change is a patch over the file. The patched file is verified like any other file. A patch is accepted
+//!    only if the hole is gone and nothing else is worse. Then the chain runs from the frames before the hole
+//!    through the filled bytes to the frames after it, and only the original bytes can achieve that.
+//! 2. A hole at the end has no frames after it. It is filled only if the next segment, the footer or a
+//!    checkpoint states the chain at its end.
+//! 3. A torn tail (an unsynced write that a crash left incomplete) is cut only if nothing valid follows its
+//!    first bytes, or if a raft log contains all of it. A file with valid frames is moved to quarantine (a
+//!    directory that keeps such data for the operator) only if another file replaces it, or if it is certain
+//!    which log it belongs to. A tail that may be damage to acknowledged frames (`super::verify`) is filled
+//!    or left, never cut.
+//! 4. A segment with a wrong name gets its own name back, if that name is free and the neighbors do not
+//!    contradict.
 //! 5. Missing segments are copied from the other copy, with the same proof at both ends.
-//! 6. The execution holds the lock of the data directory. Everything that a step overwrites, cuts
-//!    or displaces is first copied to quarantine, durably. Only bytes that do not verify are
-//!    overwritten, so a crash leaves holes that are found again. Whole segments are written to a
-//!    temporary file and renamed.
+//! 6. The execution holds the lock of the data directory. Everything that a step overwrites, cuts or
+//!    displaces is first copied to quarantine, durably, except for zeros and unreadable blocks. Only bytes
+//!    that do not verify are overwritten, so a crash leaves holes that are found again. Whole segments are
+//!    written to a temporary file and renamed.
 //!
 //! Not here: damaged checkpoints and identity. The engine has a second copy of each.
 
@@ -86,7 +92,7 @@ pub struct Plan {
 
 /// Result of a repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Repaired {
+pub struct RepairOutcome {
     /// The plan, completely executed.
     pub plan: Plan,
     /// The backups in quarantine. Each has a note.

@@ -1,13 +1,17 @@
-//! Determines what is at a path: a data directory, part of one, a copy of a log, or a single
-//! segment.
+//! Finds the logs and segments at a path that an operator has given.
 //!
-//! The directory of a log is `<generation>/<partition>`. If it is below the `logs` of a data
-//! directory, the identity of that directory states the cluster, and its checkpoints state how far
-//! each log was durable. For a copy elsewhere, the majority of the segment headers states the log.
+//! The path may be a data directory, a part of a data directory, a copy of a log, or a single segment. The
+//! tools need to know which log each file belongs to, and how far that log was durable.
 //!
-//! A node may write frames before their entries are committed (`crate::log::LogWriter::write_ahead`). It does so only
-//! after a checkpoint with the log, several voters and an apply version that allows it. So only such a checkpoint, or
-//! the lack of any, leaves the commit of later frames unproven.
+//! The directory of a log is `<generation>/<partition>`. If it is below the `logs` of a data directory, the
+//! identity files of that directory state the cluster, and its checkpoints state how far each log was
+//! durable. For a copy elsewhere, the majority of the segment headers states the log.
+//!
+//! A node may write batches to a segment before their entries are committed
+//! (`crate::log::LogWriter::write_ahead`). It does so only after a checkpoint that has the log, several
+//! voters, and an apply version (the version of the rules by which replicas apply entries) that allows it. So
+//! the batches after such a checkpoint are "unproven": the files do not show that they were committed. The
+//! same holds for all batches of a replica's log if no checkpoint says anything about that log.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -21,8 +25,8 @@ use super::finding::{Finding, NOWHERE};
 use crate::checkpoint::store::{self, CheckpointError};
 use crate::checkpoint::{Checkpoint, LogState};
 use crate::classifier::Context;
-use crate::classifier::header::{HeaderSeen, examine};
-use crate::classifier::label::Why;
+use crate::classifier::header::{HeaderObservation, examine};
+use crate::classifier::label::DamageCause;
 use crate::directory::identity::{Identity, IdentityError};
 use crate::embedded::key_copies;
 use crate::embedded::removal::removed_dir;
@@ -44,7 +48,7 @@ pub struct Target {
     pub data_dir: Option<PathBuf>,
     /// The identity of that data directory, if it is valid.
     pub identity: Option<Identity>,
-    /// The newest valid checkpoint of each group.
+    /// The newest valid checkpoint of each raft group.
     pub checkpoints: Vec<Checkpoint>,
     /// The logs, sorted by id.
     pub logs: Vec<LogFiles>,
@@ -290,7 +294,13 @@ impl Target {
             {
                 let path = dir.join(key_file::name_of(key, master));
                 let bytes = 0..length(storage, &path);
-                self.findings.push(Finding { path, log: None, bytes, offsets: None, why: Why::KeyFile });
+                self.findings.push(Finding {
+                    path,
+                    log: None,
+                    bytes,
+                    offsets: None,
+                    why: DamageCause::KeyFile,
+                });
             }
         }
         Ok(())
@@ -332,7 +342,7 @@ impl Target {
                     Err(fault) => {
                         let path = dir.join(store::file_name(entry));
                         let len = length(storage, &path);
-                        let why = Why::CheckpointFile(fault);
+                        let why = DamageCause::CheckpointFile(fault);
                         self.findings.push(Finding { path, log: None, bytes: 0..len, offsets: None, why });
                     }
                 }
@@ -344,12 +354,13 @@ impl Target {
         // A damaged checkpoint may have contained logs that the others do not contain.
         self.is_complete = self.findings.is_empty() && self.checkpoints.iter().any(of_data);
         self.findings.extend(of_identity.map(|(path, error, is_newer)| {
-            let why = Why::Identity { error, is_newer };
+            let why = DamageCause::Identity { error, is_newer };
             Finding { path, log: None, bytes: NOWHERE, offsets: None, why }
         }));
     }
 
-    /// The newest checkpoint with a log. During a split two groups have one, and the child has the higher raft index.
+    /// The newest checkpoint with a log. During a split two raft groups have one, and the child has the
+    /// higher raft index.
     #[must_use]
     pub fn checkpoint_of(&self, log: LogId) -> Option<&Checkpoint> {
         let naming = self.checkpoints.iter().filter(|known| known.logs.iter().any(|found| found.log == log));
@@ -510,7 +521,7 @@ fn length(storage: &dyn Storage, path: &Path) -> u64 {
 fn unlisted(error: CheckpointError) -> Option<Finding> {
     match error {
         CheckpointError::Io { path, source, .. } => {
-            let why = Why::unreadable(&source);
+            let why = DamageCause::unreadable(&source);
             Some(Finding { path, log: None, bytes: NOWHERE, offsets: None, why })
         }
         CheckpointError::TooLarge { .. }
@@ -531,7 +542,9 @@ fn is_misplaced(storage: &dyn Storage, path: &Path, context: &Context) -> bool {
     let seen = storage.open(path, OpenMode::Read).and_then(|file| examine(file.as_ref(), context));
     matches!(
         seen,
-        Ok(HeaderSeen::Ambiguous { .. } | HeaderSeen::Misplaced(_) | HeaderSeen::ForeignCluster(_))
+        Ok(HeaderObservation::Ambiguous { .. }
+            | HeaderObservation::Misplaced(_)
+            | HeaderObservation::ForeignCluster(_))
     )
 }
 

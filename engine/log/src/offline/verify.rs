@@ -1,19 +1,26 @@
-//! Finds damage in each file and between the files of a log.
+//! Finds damage in each segment file, and contradictions between the files of a log.
 //!
-//! 1. Determines which part of each segment was durable. This comes from the checkpoint, if one
+//! An operator needs to know whether records are lost, and must not be alarmed by the harmless remains of a
+//! crash. Verification has three steps:
+//!
+//! 1. Determines which part of each segment was durable. This comes from the checkpoint, if a checkpoint
 //!    contains the log. Otherwise a segment that has a successor was completely durable.
-//! 2. Labels each file. Its damaged and foreign parts are findings.
-//! 3. Compares the files with each other. No offset may be missing or occur twice, and each segment
-//!    must begin with the chain that ends the previous one. The end of the log must match the
-//!    checkpoint.
+//! 2. Classifies every byte of each file, and reports the parts that are damaged or belong to another log.
+//! 3. Compares the files with each other. No offset may be missing or occur twice, and each segment must
+//!    begin with the chain (the running hash of the log's history) that ends the previous segment. The end of
+//!    the log must match the checkpoint.
 //!
-//! Unreadable ranges are skipped, as in the engine. Findings below the log start are listed
-//! separately, because these records cannot be read any more.
+//! Unreadable ranges are skipped, as in the engine. Problems below the log start are listed separately,
+//! because these records cannot be read any more.
 //!
-//! A torn tail is not damage. It is listed separately, and the next start moves it to quarantine. But if frames
-//! may have been written ahead, damage to an acknowledged one looks the same, and only the raft log can tell. Such a
-//! tail is not judged, unless the file just ends inside its last frame, as after a killed process. The
-//! header of that frame must be incomplete or valid, because a damaged length also points beyond the end.
+//! A torn tail (an unsynced write that a crash left incomplete) is not damage. It is listed separately, and
+//! the next start cuts it off and keeps a copy.
+//!
+//! A replica may write a large frame (stored batch) before its commit, and store only a reference in the raft
+//! log. Damage to such an acknowledged frame looks like a torn tail, and only the raft log can tell the two
+//! apart. So the tail of such a log is listed as not judged. It counts as torn only if the file just ends
+//! inside its last frame, as after a killed process. The header of that frame must then be incomplete or
+//! valid, because a damaged length also points beyond the end of the file.
 
 use std::io;
 use std::ops::Range;
@@ -25,7 +32,7 @@ use super::finding::{Finding, NOWHERE, finding};
 use super::target::{Durability, LogFiles, SegmentPath, Target, active_position};
 use crate::checkpoint::LogState;
 use crate::classifier::evidence::has_damaged_header;
-use crate::classifier::label::{Label, SegmentMap, Why};
+use crate::classifier::label::{DamageCause, Label, SegmentMap};
 use crate::classifier::map::map;
 use crate::classifier::{Context, Detail, DurableMark};
 use crate::segment;
@@ -36,7 +43,7 @@ use crate::storage::{File, OpenMode, Position, Storage, is_zeros};
 
 /// The part of a log that could not be judged without a checkpoint or the raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotJudged {
+pub enum UnjudgedPart {
     /// How far a log under consensus was durable.
     #[error(
         "no checkpoint states how far it was durable: a tail that does not verify counts as torn, and missing segments at its beginning or end are not detected"
@@ -65,18 +72,18 @@ pub enum NotJudged {
 
 /// A log that could not be judged completely.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unjudged {
+pub struct UnjudgedLog {
     /// Directory of the log, or the requested file.
     pub path: PathBuf,
     /// The log.
     pub log: Option<LogId>,
     /// The part that was not judged.
-    pub what: NotJudged,
+    pub what: UnjudgedPart,
 }
 
 /// Result of a verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerificationReport {
     /// Damaged ranges, by file.
     pub damage: Vec<Finding>,
     /// Torn tails above the durable mark. Not damage.
@@ -84,8 +91,8 @@ pub struct Verified {
     /// Findings in segments below the start of their log. Not damage, because these segments will
     /// be unlinked.
     pub below_start: Vec<Finding>,
-    /// Logs that could not be judged completely. The torn tails of a log with [`NotJudged::Ahead`] are only here.
-    pub not_judged: Vec<Unjudged>,
+    /// Logs that could not be judged completely. The torn tails of a log with [`UnjudgedPart::Ahead`] are only here.
+    pub not_judged: Vec<UnjudgedLog>,
     /// Number of files examined.
     pub files: u64,
     /// Their total size.
@@ -102,18 +109,19 @@ pub struct LogVerdict {
     /// Findings below the log start. Not damage, because these records cannot be read any more.
     pub below_start: Vec<Finding>,
     /// The part that could not be judged.
-    pub not_judged: Option<Unjudged>,
+    pub not_judged: Option<UnjudgedLog>,
     /// The examined segments, each with its context and its map.
     pub maps: Vec<(SegmentPath, Context, SegmentMap)>,
 }
 
 /// Verifies everything in a target. `progress` gets the size of each finished file.
-pub fn verify(storage: &dyn Storage, target: &Target, progress: &mut dyn FnMut(u64)) -> Verified {
-    let mut verified = Verified { damage: target.findings.clone(), ..Verified::default() };
+pub fn verify(storage: &dyn Storage, target: &Target, progress: &mut dyn FnMut(u64)) -> VerificationReport {
+    let mut verified =
+        VerificationReport { damage: target.findings.clone(), ..VerificationReport::default() };
     for files in &target.logs {
         let verdict = verify_log(storage, files, Detail::Runs, progress);
         verified.damage.extend(verdict.damage);
-        if !matches!(verdict.not_judged, Some(Unjudged { what: NotJudged::Ahead { .. }, .. })) {
+        if !matches!(verdict.not_judged, Some(UnjudgedLog { what: UnjudgedPart::Ahead { .. }, .. })) {
             verified.torn.extend(verdict.torn);
         }
         verified.below_start.extend(verdict.below_start);
@@ -132,12 +140,12 @@ pub fn verify_log(
     detail: Detail,
     progress: &mut dyn FnMut(u64),
 ) -> LogVerdict {
-    verify_with(Look::new(files), storage, detail, progress)
+    verify_with(LogVerifier::new(files), storage, detail, progress)
 }
 
 /// Verifies all files of the log of `look`.
 pub(super) fn verify_with(
-    mut look: Look<'_>,
+    mut look: LogVerifier<'_>,
     storage: &dyn Storage,
     detail: Detail,
     progress: &mut dyn FnMut(u64),
@@ -164,21 +172,21 @@ pub(super) fn verify_with(
 
 /// Returns what only a missing checkpoint could state about these files. An embedded log does not
 /// need one for its end, and before its first trim not for its start either.
-fn not_judged(files: &LogFiles, verdict: &LogVerdict) -> Option<Unjudged> {
+fn not_judged(files: &LogFiles, verdict: &LogVerdict) -> Option<UnjudgedLog> {
     if files.known != Durability::Nothing {
         return None;
     }
 
-    let of = |path: &Path, what| Some(Unjudged { path: path.to_path_buf(), log: files.log, what });
+    let of = |path: &Path, what| Some(UnjudgedLog { path: path.to_path_buf(), log: files.log, what });
     match (files.only, files.segments.first()) {
         (Some(_), _) => {
             let (segment, context, map) = verdict.maps.first()?;
             let is_open = matches!(context.mark, DurableMark::AtLeast(_)) && map.footer.is_none();
-            if files.consensus && is_open { of(&segment.path, NotJudged::Tail) } else { None }
+            if files.consensus && is_open { of(&segment.path, UnjudgedPart::Tail) } else { None }
         }
-        (None, Some(_)) if files.consensus => of(&files.dir, NotJudged::Ends),
+        (None, Some(_)) if files.consensus => of(&files.dir, UnjudgedPart::Ends),
         (None, Some(first)) if first.base > Offset::ZERO => {
-            of(&files.dir, NotJudged::Start { first: first.base })
+            of(&files.dir, UnjudgedPart::Start { first: first.base })
         }
         (None, _) => None,
     }
@@ -206,7 +214,7 @@ struct Cursor {
 }
 
 /// Verifies a log segment by segment.
-pub(super) struct Look<'a> {
+pub(super) struct LogVerifier<'a> {
     files: &'a LogFiles,
     state: Option<(&'a LogState, bool)>,
     pub(super) verdict: LogVerdict,
@@ -218,7 +226,7 @@ pub(super) struct Look<'a> {
     pub(super) reads_tails: bool,
 }
 
-impl<'a> Look<'a> {
+impl<'a> LogVerifier<'a> {
     pub(super) fn new(files: &'a LogFiles) -> Self {
         let mut look = Self {
             files,
@@ -229,7 +237,7 @@ impl<'a> Look<'a> {
             reads_tails: false,
         };
         for entry in &files.foreign {
-            look.find(&files.dir.join(&entry.name), NOWHERE, None, Why::Name);
+            look.find(&files.dir.join(&entry.name), NOWHERE, None, DamageCause::Name);
         }
         look
     }
@@ -240,8 +248,8 @@ impl<'a> Look<'a> {
     }
 }
 
-impl Look<'_> {
-    fn find(&mut self, path: &Path, bytes: Range<u64>, offsets: Option<Range<Offset>>, why: Why) {
+impl LogVerifier<'_> {
+    fn find(&mut self, path: &Path, bytes: Range<u64>, offsets: Option<Range<Offset>>, why: DamageCause) {
         let log = self.files.log;
         self.verdict.damage.push(Finding { path: path.to_path_buf(), log, bytes, offsets, why });
     }
@@ -290,7 +298,7 @@ impl Look<'_> {
             && found.base > cursor.offset
         {
             let path = self.files.dir.join(segment::file_name(cursor.offset));
-            self.find(&path, NOWHERE, Some(cursor.offset..found.base), Why::Missing);
+            self.find(&path, NOWHERE, Some(cursor.offset..found.base), DamageCause::Missing);
         }
 
         let before =
@@ -310,7 +318,7 @@ impl Look<'_> {
             Ok(map) => map,
             Err(error) => {
                 let offsets = end.filter(|end| *end > found.base).map(|end| found.base..end);
-                self.find(&found.path, 0..found.len, offsets, Why::unreadable(&error));
+                self.find(&found.path, 0..found.len, offsets, DamageCause::unreadable(&error));
                 self.cursor = Some(Cursor { offset: end.unwrap_or(found.base), chain: None });
                 return;
             }
@@ -342,8 +350,9 @@ impl Look<'_> {
             return Ok(map);
         }
         if self.verdict.not_judged.is_none() && self.files.is_asked(found.base) {
-            let what = NotJudged::Ahead { position: Position(start) };
-            self.verdict.not_judged = Some(Unjudged { path: found.path.clone(), log: self.files.log, what });
+            let what = UnjudgedPart::Ahead { position: Position(start) };
+            self.verdict.not_judged =
+                Some(UnjudgedLog { path: found.path.clone(), log: self.files.log, what });
         }
         Ok(if self.reads_tails { whole } else { map })
     }
@@ -371,7 +380,7 @@ impl Look<'_> {
             }
             Err(error) => {
                 let path = found.path.clone();
-                let why = Why::unreadable(&error);
+                let why = DamageCause::unreadable(&error);
                 let unread = Finding { path, log, bytes: 0..found.len, offsets: None, why };
                 self.verdict.below_start.push(unread);
             }
@@ -399,13 +408,18 @@ impl Look<'_> {
             return;
         }
         if cursor.offset > found.base && self.has_before {
-            self.find(&found.path, 40..48, None, Why::Overlap { base: found.base, end: cursor.offset });
+            self.find(
+                &found.path,
+                40..48,
+                None,
+                DamageCause::Overlap { base: found.base, end: cursor.offset },
+            );
         }
         if let (Some(expected), Some(header)) = (cursor.chain, map.header)
             && cursor.offset == found.base
             && expected != header.chain_start
         {
-            let why = Why::ChainBreak { expected: expected.get(), found: header.chain_start.get() };
+            let why = DamageCause::ChainBreak { expected: expected.get(), found: header.chain_start.get() };
             self.find(&found.path, 48..56, None, why);
         }
     }
@@ -425,7 +439,7 @@ impl Look<'_> {
 
         if lost {
             let path = self.files.dir.join(segment::file_name(from));
-            self.find(&path, NOWHERE, Some(from..state.end), Why::Missing);
+            self.find(&path, NOWHERE, Some(from..state.end), DamageCause::Missing);
         }
         self.against_the_checkpoint(state);
     }
@@ -450,8 +464,11 @@ impl Look<'_> {
 
             if there != Some((state.end, state.chain)) && whole(place.unwrap_or(found.len)) {
                 let found_chain = there.map(|(_, chain)| chain.get());
-                let why =
-                    Why::Checkpoint { offset: state.end, expected: state.chain.get(), found: found_chain };
+                let why = DamageCause::Checkpoint {
+                    offset: state.end,
+                    expected: state.chain.get(),
+                    found: found_chain,
+                };
                 broken.push((found.path.clone(), bytes, why));
             }
         }
@@ -474,7 +491,7 @@ pub(super) fn may_have_whole_frame(
     if whole.parts.iter().any(|part| part.bytes.end > start && part.label.frames().is_some()) {
         return Ok(true);
     }
-    if *why == Why::Frame(FrameFault::Short) {
+    if *why == DamageCause::Frame(FrameFault::Short) {
         return has_damaged_header(file, start, whole.tag);
     }
     if why.is_header() {

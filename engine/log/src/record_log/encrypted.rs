@@ -1,12 +1,19 @@
-//! Opens a [`Log`] with master keys.
+//! Opens an encrypted [`Log`] with master keys.
 //!
-//! 1. Open all stored keys, before recovery. So a wrong master key changes no file.
-//! 2. Recover the log. Nobody else can change its keys from now on, so read them again. Raise the format of the directory.
-//! 3. Add a key if there is none, or if the first master key is a new one.
-//! 4. Make two copies of each key durable, under the first master key. This also replaces a damaged copy.
-//! 5. Remove the files of other master keys.
+//! No record may be encrypted with a key that a crash could lose, and a wrong master key must not change any
+//! file. So the opening has these steps:
 //!
-//! No group uses a key before step 4 has ended. After a crash, the same master keys open the log and repeat the steps.
+//! 1. Decrypt all stored keys of the log with the master keys, before recovery. So a wrong master key changes
+//!    no file.
+//! 2. Recover the log. Nobody else can change its keys from now on, so read them again. Raise the format
+//!    number of the directory, so that releases without encryption refuse it.
+//! 3. Add a key for the records if the log has none, or if the first of the given master keys is new.
+//! 4. Make two copies of each key durable, encrypted by the first master key. This also replaces a damaged
+//!    copy.
+//! 5. Remove the key files that other master keys have encrypted.
+//!
+//! No append uses a key before step 4 has ended. After a crash, the same master keys open the log and repeat
+//! the steps.
 
 use std::io;
 use std::path::Path;
@@ -59,7 +66,7 @@ impl Log {
         retention: Retention,
         master_keys: &MasterKeys,
     ) -> Result<Self, Error> {
-        Stored::read(&OsStorage, dir.as_ref(), ONLY_LOG, master_keys)?;
+        StoredKeys::read(&OsStorage, dir.as_ref(), ONLY_LOG, master_keys)?;
         Self::open_encrypted_in(&open_engine(dir.as_ref(), retention)?, ONLY_LOG, retention, master_keys)
     }
 
@@ -73,7 +80,7 @@ impl Log {
         retention: Retention,
         master_keys: &MasterKeys,
     ) -> Result<Self, Error> {
-        let read = || Stored::read(engine.storage().as_ref(), engine.dir(), id, master_keys);
+        let read = || StoredKeys::read(engine.storage().as_ref(), engine.dir(), id, master_keys);
         read()?;
         let (log, _) = engine.open_log(id, retention.config())?;
         let stored = read()?;
@@ -98,19 +105,19 @@ impl Log {
                 source,
             },
         )?;
-        Ok(Self::new(log, id, retention, Box::new(Encrypting { all, newest })))
+        Ok(Self::new(log, id, retention, Box::new(EncryptionKeys { all, newest })))
     }
 }
 
 /// The keys that a log has on its disk.
-struct Stored {
+struct StoredKeys {
     files: KeyFiles,
     keys: ChannelKeys,
     /// The master key that all of them should be under.
     master: MasterKeyId,
 }
 
-impl Stored {
+impl StoredKeys {
     fn read(storage: &dyn Storage, dir: &Path, log: LogId, master_keys: &MasterKeys) -> Result<Self, Error> {
         let files = keys::files(storage, dir, log)?;
         let keys = master_keys.open_all(&files.keys)?;
@@ -158,12 +165,12 @@ fn end_older_groups(log: &BatchLog, keys: &ChannelKeys) -> Result<(), Error> {
 }
 
 #[derive(Debug)]
-struct Encrypting {
+struct EncryptionKeys {
     all: ChannelKeys,
     newest: ChannelKey,
 }
 
-impl LogKeys for Encrypting {
+impl LogKeys for EncryptionKeys {
     fn stored(&self, group: Batch) -> Result<Batch, KeyError> {
         self.newest.encrypt_random(group.as_ref(), &SystemEntropy).map(Batch::copied)
     }

@@ -1,4 +1,6 @@
-//! The one error of a [`Log`](crate::Log).
+//! The error type for all operations of a [`Log`](crate::Log).
+//!
+//! Its variant tells the caller whether the records of a failed append may be in the log.
 
 use std::fmt;
 

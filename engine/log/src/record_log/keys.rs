@@ -1,4 +1,6 @@
-//! What every build knows about the keys of a [`Log`](crate::Log): enough to refuse an encrypted one unchanged.
+//! Recognizes an encrypted [`Log`](crate::Log), also in a build without the cargo feature `encryption`.
+//!
+//! A program without the keys cannot read such a log. It must refuse to open the log, and change no file.
 
 use std::collections::BTreeSet;
 use std::fmt;

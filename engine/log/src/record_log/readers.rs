@@ -1,16 +1,16 @@
-//! What the readers of a [`Log`](crate::Log) share with it.
+//! The state that the readers of a [`Log`](crate::Log) share with it.
 //!
-//! A reader uses the log only while it reads a part of it, and closing the log waits for that. So
-//! when the log is closed or dropped, nothing else holds its files, and the directory can be opened
-//! again at once.
+//! A program must be able to close a log and open its directory again at once, even if some readers still
+//! exist. So a reader uses the log only while it reads a part of it, and closing the log waits for that read.
+//! After that, nothing else holds the files of the log.
 
 use tidelog_wire::ids::Offset;
 
 use super::keys::LogKeys;
-use super::wake::Wake;
+use super::wake::ReaderWaker;
 use crate::embedded::BatchLog;
 use crate::locks::{Arc, Mutex, PoisonError, RwLock, Weak, locked};
-use crate::log::{LogReader, Subscription, Visible};
+use crate::log::{LogReader, Subscription, Visibility};
 
 /// Gives readers access to a log until it is closed.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) struct Readers {
     pub(super) keys: Box<dyn LogKeys>,
     access: RwLock<Access>,
     /// Readers that may wait for records.
-    followers: Mutex<Vec<Weak<Wake>>>,
+    followers: Mutex<Vec<Weak<ReaderWaker>>>,
 }
 
 #[derive(Debug)]
@@ -46,21 +46,26 @@ impl Readers {
     }
 
     /// Lets [`Readers::close`] wake a follower.
-    pub(super) fn register(&self, follower: &Arc<Wake>) {
+    pub(super) fn register(&self, follower: &Arc<ReaderWaker>) {
         let mut followers = locked(&self.followers);
         followers.retain(|follower| follower.strong_count() > 0);
         followers.push(Arc::downgrade(follower));
     }
 
     /// Wakes `follower` once a record at `next` is durable, or the log is closed.
-    pub(super) fn subscribe(&self, next: Offset, follower: &Arc<Wake>, wait: u64) -> Option<Subscription> {
+    pub(super) fn subscribe(
+        &self,
+        next: Offset,
+        follower: &Arc<ReaderWaker>,
+        wait: u64,
+    ) -> Option<Subscription> {
         let watch = self.with(|reader| Arc::clone(&reader.shared.watch)).ok()?;
         let wake = Arc::clone(follower);
-        let subscription = watch.register(Visible::Durable, next, Box::new(move || wake.wake(wait)));
+        let subscription = watch.register(Visibility::Durable, next, Box::new(move || wake.wake(wait)));
         // Read after the registration, so that no record is missed. The callbacks run without
         // access to the log, since those of others may close it.
         let end = self.with(LogReader::end).ok()?;
-        watch.advanced(Visible::Durable, end);
+        watch.advanced(Visibility::Durable, end);
         Some(subscription)
     }
 

@@ -1,6 +1,7 @@
-//! Reading and following a log, record by record.
+//! The iterators that read and follow a log, record by record.
 //!
-//! A reader never keeps the log open: see [`Readers`].
+//! The log stores batches, but a program wants single records. A reader that follows the log also waits for
+//! new records. No reader keeps the log open: see [`Readers`].
 
 use std::time::{Duration, SystemTime};
 use std::vec;
@@ -12,7 +13,7 @@ use tidelog_wire::records::{self, RecordsError};
 
 use super::error::Error;
 use super::readers::Readers;
-use super::wake::Wake;
+use super::wake::ReaderWaker;
 use crate::locks::Arc;
 use crate::log::{ReadError, Subscription};
 use crate::segment::stored::BatchFacts;
@@ -72,7 +73,7 @@ pub struct Records {
     end: Option<Offset>,
     batches: vec::IntoIter<Bytes>,
     batch: Option<(Offset, records::Records)>,
-    wake: Arc<Wake>,
+    wake: Arc<ReaderWaker>,
     /// Wakes the reader when a record at `next` is durable.
     subscription: Option<Subscription>,
     has_ended: bool,

@@ -1,4 +1,7 @@
-//! Removes old records, by whole segment files.
+//! Removes the old records of a [`Log`](crate::Log), so that it stays within its [`Retention`].
+//!
+//! The log has no background thread. So it removes whole segment files, oldest first, when it is opened,
+//! before an append, and when the program calls `Log::expire`.
 
 use std::time::Duration;
 

@@ -1,14 +1,17 @@
-//! Wakes a reader that waits for records: a thread that sleeps, or an async task.
+//! Wakes a reader that waits for records. The reader is a sleeping thread or an async task.
+//!
+//! A wake-up may come before the reader sleeps, and must not be lost. It may also come late, and must not end
+//! a later wait. So each wait has a number.
 
 use std::task::Waker;
 use std::time::Duration;
 
 use crate::locks::{Condvar, Mutex, PoisonError, locked};
 
-/// Wakes one reader. A wake after [`Wake::arm`] is never lost, even if the reader does not sleep
+/// Wakes one reader. A wake after [`ReaderWaker::arm`] is never lost, even if the reader does not sleep
 /// yet.
 #[derive(Debug, Default)]
-pub(super) struct Wake {
+pub(super) struct ReaderWaker {
     state: Mutex<State>,
     woken: Condvar,
 }
@@ -21,7 +24,7 @@ struct State {
     task: Option<Waker>,
 }
 
-impl Wake {
+impl ReaderWaker {
     /// Begins a new wait and returns its number. `task` is woken at its end, if the reader is a
     /// task.
     pub(super) fn arm(&self, task: Option<Waker>) -> u64 {
@@ -82,7 +85,7 @@ mod tests {
     /// time, without a record.
     #[test]
     fn a_late_wake_of_an_earlier_wait_does_nothing() {
-        let wake = Wake::default();
+        let wake = ReaderWaker::default();
         let earlier = wake.arm(None);
         let present = wake.arm(None);
         wake.wake(earlier);

@@ -1,5 +1,9 @@
-//! Adopts a segment file from another replica. Segments are byte-identical on all replicas, so the
-//! copy is equivalent to a local file.
+//! Moves a segment file that was fetched from another replica into the directory of its log.
+//!
+//! A replica that is far behind or damaged gets whole files instead of raft entries. A segment contains
+//! nothing that is specific to one node, so the copy is as good as a local file. If the copy replaces a file
+//! with other content, that file goes to quarantine (a directory that keeps such data for the operator). A
+//! file that is only a prefix of the copy is simply replaced.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

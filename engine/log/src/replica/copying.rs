@@ -1,8 +1,12 @@
-//! Verifies a sealed segment file while it is copied, so that the file is read only once.
+//! Verifies a sealed (complete) segment file while it is copied.
+//!
+//! A copy must not pass damage on, and a separate verification would read the large file twice. So the bytes
+//! are checked as they pass:
 //!
 //! 1. The header must belong to the expected cluster, log and base offset.
-//! 2. Each frame must continue the one before it: position, checksums, offset and chain.
-//! 3. After the expected last frame, only the index and the footer may follow. They must be those that
+//! 2. Each frame (stored batch) must have valid checksums, and must continue the previous frame: its
+//!    position, its offset and its chain (the running hash of the log's history).
+//! 3. After the expected last frame, only the index and the footer may follow. They must have the bytes that
 //!    sealing writes after these frames.
 //!
 //! The bytes arrive in pieces of any length. At most one incomplete frame is kept between two pieces,
@@ -19,7 +23,7 @@ use crate::segment::digest::Digest;
 use crate::segment::frame::{FRAME_HEADER_BYTES, FrameFault, FrameHeader, PREFIX_BYTES};
 use crate::segment::header::{HeaderFault, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::segment::summary::Summary;
-use crate::segment::walk::{Depth, Expected, Walked, verify_batch};
+use crate::segment::walk::{Continuation, Depth, VerifiedFrame, verify_batch};
 use crate::storage::Position;
 
 /// Verifies a sealed segment file while it is copied.
@@ -153,7 +157,7 @@ impl CopyCheck {
     }
 
     /// The frame at the beginning of `bytes`. `None` if its end has not arrived yet.
-    fn next_frame(&self, position: Position, bytes: &[u8]) -> Result<Option<Walked>, FrameFault> {
+    fn next_frame(&self, position: Position, bytes: &[u8]) -> Result<Option<VerifiedFrame>, FrameFault> {
         let Some((head, _)) = bytes.split_at_checked(FRAME_HEADER_BYTES + PREFIX_BYTES) else {
             return Ok(None);
         };
@@ -164,7 +168,7 @@ impl CopyCheck {
             header.verify(position, &[], self.tag)?;
             return match header.gap() {
                 Some(gap) if gap.start == self.frames.end => {
-                    Ok(Some(Walked { position, header, batch: None }))
+                    Ok(Some(VerifiedFrame { position, header, batch: None }))
                 }
                 Some(gap) => Err(FrameFault::BaseOffset { expected: self.frames.end, found: gap.start }),
                 // Only embedded logs have markers, and nothing copies their segments.
@@ -177,9 +181,9 @@ impl CopyCheck {
         let Some(batch) = bytes.get(FRAME_HEADER_BYTES..narrow(u64::from(header.frame_len))) else {
             return Ok(None);
         };
-        let expected = Expected { offset: self.frames.end, chain: self.frames.chain };
+        let expected = Continuation { offset: self.frames.end, chain: self.frames.chain };
         let batch = verify_batch(&header, batch, batch.len(), Depth::Full, Some(expected))?;
-        Ok(Some(Walked { position, header, batch: Some(batch) }))
+        Ok(Some(VerifiedFrame { position, header, batch: Some(batch) }))
     }
 }
 

@@ -1,4 +1,7 @@
-//! The engine of a node: opens, syncs and removes its logs, and keeps the checkpoints of its groups.
+//! The engine of a node: opens, syncs and removes its logs, and keeps the checkpoints of its raft groups.
+//!
+//! It can also derive the state of a log from the segment files alone. A node needs that if it has lost its
+//! checkpoints or entries of its raft log.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -19,7 +22,7 @@ use crate::directory::identity::Identity;
 use crate::directory::lock;
 use crate::directory::quarantine::QuarantineError;
 use crate::directory::raft_volume;
-use crate::directory::retention::Pinned;
+use crate::directory::retention::PinTarget;
 use crate::directory::unlinking::Pin;
 use crate::locks::Arc;
 use crate::locks::atomic::Ordering;
@@ -32,9 +35,9 @@ use crate::log::{BatchPlace, SuspectLogs};
 use crate::producers::{ProducerStamp, ProducerTable};
 use crate::segment;
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
-use crate::segment::walk::{Depth, Walk, Walked};
+use crate::segment::walk::{Depth, VerifiedFrame, Walk};
 use crate::segment::{LogTag, read_header};
-use crate::storage::moving::{Unreadable, copy_to, kind_of, remove_tree};
+use crate::storage::moving::{UnreadablePolicy, copy_to, kind_of, remove_tree};
 use crate::storage::parallel::in_parallel;
 use crate::storage::{File, OpenMode, Position, Storage, is_gone, preallocated_below};
 use crate::transactions::{LogTransactions, TransactionStep};
@@ -42,7 +45,7 @@ use crate::transactions::{LogTransactions, TransactionStep};
 /// A log to open: see [`Engine::open_log`].
 #[derive(Clone, Copy, Debug)]
 pub struct LogToOpen<'a> {
-    /// Which.
+    /// The id of the log.
     pub log: LogId,
     /// The configuration, fixed when the log was created.
     pub config: LogConfig,
@@ -90,7 +93,7 @@ impl Engine {
         Ok(())
     }
 
-    /// The checkpoint files of each group, with their contents. Takes no lock and changes nothing, so a
+    /// The checkpoint files of each raft group, with their contents. Takes no lock and changes nothing, so a
     /// caller can look before [`Engine::open`] writes. Leaves out folders that cannot be listed.
     pub fn peek_checkpoints<'a>(
         storage: &'a dyn Storage,
@@ -130,7 +133,7 @@ impl Engine {
         // A crash may have left a partial copy.
         let cleared = kind_of(storage, &copy).map_or(Ok(()), |kind| remove_tree(storage, &copy, kind));
         cleared
-            .and_then(|()| copy_to(storage, path, &copy, Unreadable::Fill))
+            .and_then(|()| copy_to(storage, path, &copy, UnreadablePolicy::Fill))
             .map_err(|source| QuarantineError { path: path.to_path_buf(), action: "write a copy", source })?;
         self.quarantine(&copy, why)
     }
@@ -195,7 +198,7 @@ impl Engine {
         self.core.retention.mark_unreadable_checkpoint();
     }
 
-    /// Writes a checkpoint, durably, and removes all but the two newest of its group. The segments
+    /// Writes a checkpoint, durably, and removes all but the two newest of its raft group. The segments
     /// that it names must be synced: see
     /// [`LogWriter::sync_target`](crate::log::LogWriter::sync_target).
     ///
@@ -226,18 +229,19 @@ impl Engine {
         Ok(())
     }
 
-    /// Writes the checkpoint of another replica, durably, and removes all newer ones of its group. They
-    /// are from an earlier replica on this node, which had more entries than the snapshot.
+    /// Writes the checkpoint of another replica, durably, and removes all newer ones of its raft group. Those
+    /// checkpoints are from an earlier replica on this node, which had more entries than the snapshot.
     ///
     /// # Errors
-    /// As [`Engine::write_checkpoint`]. Newer checkpoints may remain, so call it again before the group
+    /// As [`Engine::write_checkpoint`]. Newer checkpoints may remain, so call it again before the raft group
     /// is opened.
     pub fn adopt_checkpoint(&self, checkpoint: &Checkpoint) -> Result<(), CheckpointError> {
         self.core.retention.retain(checkpoint.group, |entry| entry <= checkpoint.applied);
         self.write_checkpoint(checkpoint)
     }
 
-    /// Removes the checkpoints of a group that do not cover the entry `index`, durably. Call it after one that does is written.
+    /// Removes the checkpoints of a raft group that do not cover the entry `index`, durably. Call it after
+    /// one that does is written.
     ///
     /// # Errors
     /// [`CheckpointError::Io`]: they may remain.
@@ -255,7 +259,7 @@ impl Engine {
         Ok(())
     }
 
-    /// The entry of the oldest checkpoint that a start may find for a group, readable or not.
+    /// The entry of the oldest checkpoint that a start may find for a raft group, readable or not.
     ///
     /// # Errors
     /// [`CheckpointError::Io`].
@@ -265,13 +269,13 @@ impl Engine {
         Ok(files.into_iter().chain(self.core.retention.kept(group)).min())
     }
 
-    /// The entry of the newest valid checkpoint of a group. Reads no file.
+    /// The entry of the newest valid checkpoint of a raft group. Reads no file.
     #[must_use]
     pub fn newest_checkpoint(&self, group: GroupId) -> Option<EntryId> {
         self.core.retention.kept(group).first().copied()
     }
 
-    /// Copies damaged checkpoints of a group to quarantine and writes `checkpoint` in their place.
+    /// Copies damaged checkpoints of a raft group to quarantine and writes `checkpoint` in their place.
     ///
     /// # Errors
     /// [`QuarantineError`], [`CheckpointError`]: call again.
@@ -288,7 +292,7 @@ impl Engine {
         Ok(self.write_checkpoint(checkpoint)?)
     }
 
-    /// Loads the newest valid checkpoint of a group; `None` if the group has no checkpoint.
+    /// Loads the newest valid checkpoint of a raft group; `None` if the group has no checkpoint.
     ///
     /// # Errors
     /// [`CheckpointError::AllBad`]: the group has checkpoints, and none is valid.
@@ -297,8 +301,8 @@ impl Engine {
         Ok(store::load(self.core.storage.as_ref(), &self.core.data_dir, group)?.map(LoadedCheckpoint::from))
     }
 
-    /// Reads the kept checkpoints of a group from the disk, not from the page cache, and verifies them. The
-    /// caller replaces a damaged one with a new checkpoint.
+    /// Reads the kept checkpoints of a raft group from the disk, not from the page cache, and verifies them.
+    /// The caller replaces a damaged one with a new checkpoint.
     ///
     /// # Errors
     /// [`CheckpointError::Io`]: the checkpoints cannot be listed.
@@ -306,7 +310,7 @@ impl Engine {
         store::verify(self.core.storage.as_ref(), &self.core.data_dir, group)
     }
 
-    /// The groups that have checkpoints.
+    /// The raft groups that have checkpoints.
     ///
     /// # Errors
     /// [`CheckpointError::Io`].
@@ -314,7 +318,7 @@ impl Engine {
         store::groups(self.core.storage.as_ref(), &self.core.data_dir)
     }
 
-    /// Removes all checkpoints of a group that this node no longer serves, durably. The caller
+    /// Removes all checkpoints of a raft group that this node no longer serves, durably. The caller
     /// removes the group's logs.
     ///
     /// # Errors
@@ -372,7 +376,7 @@ impl Engine {
 
     /// Prevents the engine from deleting segment files as long as the pin exists.
     pub fn pin(&self, files: Vec<(LogId, Offset)>) -> Pin {
-        Pin::new(&self.core, Pinned::Files(files))
+        Pin::new(&self.core, PinTarget::Files(files))
     }
 
     /// Pins these files. Returns `None` if one of them was deleted before it was pinned.
@@ -389,13 +393,13 @@ impl Engine {
     /// While the pin is held, a log fails to open ([`LogError::FramesNeeded`]) rather than lose one of these frames.
     /// The frames of each log must be in order.
     pub fn pin_frames(&self, places: &[BatchPlace]) -> Pin {
-        Pin::new(&self.core, Pinned::Frames(places.iter().map(BatchPlace::frame).collect()))
+        Pin::new(&self.core, PinTarget::Frames(places.iter().map(BatchPlace::frame).collect()))
     }
 
     /// Prevents the unlinking of every file that `checkpoint` names while the pin is held. Needed
     /// before the checkpoint is written, since a trim could otherwise remove these files.
     pub fn pin_checkpoint(&self, checkpoint: &Checkpoint) -> Pin {
-        Pin::new(&self.core, Pinned::by_checkpoint(checkpoint))
+        Pin::new(&self.core, PinTarget::by_checkpoint(checkpoint))
     }
 }
 
@@ -464,7 +468,8 @@ impl Engine {
         Ok(())
     }
 
-    /// As [`Engine::remove_log`], unless a split has given the log of `group` to a later group of this node.
+    /// As [`Engine::remove_log`], unless a split has given the log of `group` to a later raft group of this
+    /// node.
     ///
     /// # Errors
     /// Those of [`Engine::remove_log`].
@@ -501,7 +506,7 @@ impl Engine {
 // and the end of a log whose files were all trimmed.
 impl Engine {
     /// Returns the state of `log` in a checkpoint at entry `last`, except for the facts that only a
-    /// checkpoint has: see the module documentation. A log without files is at offset 0. The
+    /// checkpoint has: see the comment above this block. A log without files is at offset 0. The
     /// producer table contains the producers that appended within the last `kept_ms` of the log.
     ///
     /// # Errors
@@ -672,7 +677,7 @@ impl Engine {
         &self,
         log: LogId,
         offsets: &Range<Offset>,
-        mut take: impl FnMut(&Walked, &Bytes),
+        mut take: impl FnMut(&VerifiedFrame, &Bytes),
     ) -> Result<(), LogError> {
         let tag = LogTag::of(self.core.identity.cluster, log);
         let mut next = offsets.start;
@@ -705,13 +710,13 @@ impl Engine {
         log: LogId,
         base: Offset,
         last: RaftIndex,
-        mut take: impl FnMut(&Walked),
+        mut take: impl FnMut(&VerifiedFrame),
     ) -> Result<(), LogError> {
         let tag = LogTag::of(self.core.identity.cluster, log);
         self.inspect_file(log, base, "walk", |file| {
             let mut walk = Walk::new(file, tag, Depth::Full, FIRST_FRAME, file.len()?, None);
             // A gap has no raft index. Compacted records are older than all entries of the raft log.
-            let is_known = |frame: &Walked| frame.batch.is_none() || frame.header.raft_index <= last;
+            let is_known = |frame: &VerifiedFrame| frame.batch.is_none() || frame.header.raft_index <= last;
             while let Some(frame) = walk.next_valid()?.filter(is_known) {
                 take(&frame);
             }
@@ -733,12 +738,12 @@ impl Engine {
 }
 
 /// The producer that has sent the batch of `frame` to this log. A copy has leader epoch 0, and a producer id of its source.
-fn producer_of(frame: &Walked) -> Option<ProducerStamp> {
+fn producer_of(frame: &VerifiedFrame) -> Option<ProducerStamp> {
     frame.batch.filter(|batch| batch.leader_epoch > LeaderEpoch::ZERO)?.producer
 }
 
 /// Sets the state to the position after `frame` of the segment at `base`.
-fn stand_behind(state: &mut LogState, base: Offset, frame: &Walked) {
+fn stand_behind(state: &mut LogState, base: Offset, frame: &VerifiedFrame) {
     if let Some(batch) = frame.batch
         && state.epochs.last().is_none_or(|(epoch, _)| *epoch < batch.leader_epoch)
     {

@@ -1,19 +1,25 @@
-//! Frees the space of records that the group has trimmed or deleted, on a replica that has missed these entries.
+//! Frees disk space on a replica that has fallen behind, so that a snapshot fits.
 //!
-//! Such a replica needs a snapshot, and its disk may not have space for the old records and the new ones. But it cannot
-//! raise its log start: apply must see the same state on all replicas. So the log keeps its start, and only lacks the bytes.
+//! The raft group may have trimmed or deleted records while the replica was away. These records are obsolete,
+//! but the replica has missed the entries that say so. It now needs a snapshot, and its disk may not have
+//! space for both the old records and the new records.
 //!
-//! For a reader these records are like damaged ones. But they get no mark, because nobody must repair them.
-//! Only records that all kept checkpoints cover are dropped, so the raft log refers to none of their frames that a start needs.
-//! Sealed segments are removed. The active one gets a hole instead: appends continue at the same position of the same file,
-//! as on all other replicas.
+//! The replica cannot simply raise its log start, because all replicas must apply each entry to the same
+//! state. So the log keeps its start, and only loses the bytes:
+//! - Sealed (complete) segments are removed. The active segment, which takes the appends, gets a hole in its
+//!   file instead, so appends continue at the same position of the same file as on all other replicas.
+//! - A reader sees obsolete records like damaged records. But they are not marked as damaged, because they
+//!   need no repair.
+//! - Only records that all kept checkpoints cover are dropped. A raft entry may only refer to a batch in a
+//!   segment, but no restart applies the entries of these records again.
 //!
-//! Not here: the proof that the entries are committed, and its durable record (the fetch of the snapshot).
+//! Not here: the proof that the missed entries are committed, and the durable record of that proof. Both
+//! belong to the fetch of the snapshot.
 
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::engine::Engine;
-use crate::directory::retention::Covered;
+use crate::directory::retention::CoveredPart;
 use crate::log::error::LogError;
 use crate::segment::header::FIRST_FRAME;
 use crate::storage::OpenMode;
@@ -65,7 +71,7 @@ impl Engine {
     }
 
     /// Needs no sync: after a crash, the old bytes are as good as the hole.
-    fn punch_active(&self, log: LogId, covered: Covered) -> Result<(), LogError> {
+    fn punch_active(&self, log: LogId, covered: CoveredPart) -> Result<(), LogError> {
         let base = covered.sealed_end;
         let hole_start = FIRST_FRAME.get().next_multiple_of(PAGE_BYTES);
         let hole_end = covered.active_position.get() / PAGE_BYTES * PAGE_BYTES;

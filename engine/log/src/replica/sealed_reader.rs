@@ -1,14 +1,14 @@
-//! Reads a sealed segment that belongs to no open log, such as one in an archive.
+//! Reads a sealed (complete) segment that belongs to no open log, such as a segment in an archive.
 //!
-//! The file comes in through [`File`], and may have gaps: an implementation can return an error of its own
-//! for bytes that it does not have yet. Each function here then returns this error. The caller fetches the
-//! bytes and calls it again.
+//! Downloading a whole segment for a few records would take too long. So the [`File`] may lack bytes, and
+//! return an error of its own for them. Each function here then returns this error. The caller fetches the
+//! missing bytes and calls the function again.
 //!
 //! 1. A sequential reader continues at the [`FramePlace`] that the last read returned.
-//! 2. For any other offset, [`SealedReader::place_of`] searches the index, and then the frames after the
-//!    entry that it found.
+//! 2. For any other offset, [`SealedReader::place_of`] searches the index, and then the frames (stored
+//!    batches) after the entry that it found.
 //!
-//! Every returned batch was verified with the checksums of its frame and its own.
+//! Every returned batch was verified with the checksum of its frame and with its own checksum.
 //!
 //! Not here: segments of open logs ([`crate::log::LogReader`]).
 
@@ -27,7 +27,7 @@ use crate::segment::footer::{FooterFault, IndexEntry};
 use crate::segment::header::FIRST_FRAME;
 use crate::segment::sealed::load_sealed;
 use crate::segment::summary::{entry_for_offset, entry_for_time};
-use crate::segment::walk::{Depth, Step, Walk, Walked};
+use crate::segment::walk::{Depth, Step, VerifiedFrame, Walk};
 use crate::storage::{File, Position};
 
 /// Reads one sealed segment.
@@ -77,10 +77,10 @@ pub enum SealedFault {
 }
 
 /// The outer error is that of the file.
-type Sealed<T> = io::Result<Result<T, SealedFault>>;
+type SealedResult<T> = io::Result<Result<T, SealedFault>>;
 
 /// The offset and the time of a record, if there is one. The error has the offset of a batch that cannot be decrypted.
-type Found = Result<Option<(Offset, TimestampMs)>, (Offset, KeyError)>;
+type TimeSearchResult = Result<Option<(Offset, TimestampMs)>, (Offset, KeyError)>;
 
 #[expect(clippy::missing_errors_doc, reason = "said once, above: errors of the file, and damage")]
 impl SealedReader {
@@ -97,7 +97,7 @@ impl SealedReader {
     }
 
     /// Reads the index at the end of the file.
-    pub fn index(&self, file: &dyn File) -> Sealed<SealedIndex> {
+    pub fn index(&self, file: &dyn File) -> SealedResult<SealedIndex> {
         Ok(match load_sealed(file, self.tag)? {
             Ok((footer, entries)) => Ok(SealedIndex { entries, frames_end: footer.index_position }),
             Err(fault) => Err(fault.into()),
@@ -105,7 +105,7 @@ impl SealedReader {
     }
 
     /// Finds the batch that contains `offset`, which must be in this segment.
-    pub fn place_of(&self, file: &dyn File, index: &SealedIndex, offset: Offset) -> Sealed<FramePlace> {
+    pub fn place_of(&self, file: &dyn File, index: &SealedIndex, offset: Offset) -> SealedResult<FramePlace> {
         let entry = entry_for_offset(&index.entries, offset);
         let found = self.search(file, index, entry, |walked| walked.ends() > offset)?;
         Ok(found.and_then(|found| found.ok_or(SealedFault::Frame { position: index.frames_end })))
@@ -119,7 +119,7 @@ impl SealedReader {
         from: FramePlace,
         bytes_max: usize,
         until: Position,
-    ) -> Sealed<SealedBatches> {
+    ) -> SealedResult<SealedBatches> {
         let FramePlace { offset, position } = from;
         let before = usize::try_from(until.get().saturating_sub(position.get())).unwrap_or(usize::MAX);
         let span = Span { from: offset, limit: self.end, max_bytes: bytes_max.min(before) };
@@ -142,12 +142,12 @@ impl SealedReader {
         from: Offset,
         time: TimestampMs,
         cipher: &dyn Cipher,
-    ) -> Sealed<Found> {
+    ) -> SealedResult<TimeSearchResult> {
         let entries = [entry_for_time(&index.entries, time), entry_for_offset(&index.entries, from)];
         let mut entry = entries.into_iter().flatten().max_by_key(|entry| entry.position);
         loop {
             let newest = Cell::new(time);
-            let is_newer = |walked: &Walked| {
+            let is_newer = |walked: &VerifiedFrame| {
                 newest.set(walked.batch.map_or(time, |batch| batch.max_timestamp));
                 walked.batch.is_some() && walked.ends() > from && newest.get() >= time
             };
@@ -181,8 +181,8 @@ impl SealedReader {
         file: &dyn File,
         index: &SealedIndex,
         entry: Option<IndexEntry>,
-        wanted: impl Fn(&Walked) -> bool,
-    ) -> Sealed<Option<FramePlace>> {
+        wanted: impl Fn(&VerifiedFrame) -> bool,
+    ) -> SealedResult<Option<FramePlace>> {
         let mut next =
             entry.map_or(self.first(), |entry| FramePlace { offset: entry.offset, position: entry.position });
         let mut walk = Walk::new(file, self.tag, Depth::Full, next.position, index.frames_end.get(), None);

@@ -1,15 +1,17 @@
-//! Segment files for snapshots: lists and verifies the files that a checkpoint names.
+//! Lists and verifies the segment files that a snapshot transfers.
 //!
-//! The segments of a log have the same bytes on every replica, so a log is transferred by copying
-//! files.
-//! 1. The sender lists the files up to a checkpoint and pins them.
-//! 2. The receiver fetches them into a staging directory and verifies each against the manifest:
-//!    log, position, every frame, the chain at both ends, and that index and footer match the
-//!    frames.
-//! 3. Adopting moves them into the directory of the log (`super::adopt`).
+//! A replica that is too far behind for the raft log needs a snapshot: a checkpoint, and the segment files
+//! that the checkpoint names.
 //!
-//! Not here: the encoding of the manifest, fetching, and when to switch to the new files
-//! (`consensus`).
+//! A segment contains nothing that is specific to one node, so a log is transferred by copying files.
+//! 1. The sender lists the files up to a checkpoint and pins them, so that they are not deleted or compacted
+//!    meanwhile.
+//! 2. The receiver fetches them into a staging directory and verifies each against the sender's list, the
+//!    manifest. It checks the log, the offsets, every frame (stored batch), the chain (the running hash of
+//!    the log's history) at both ends, and that index and footer match the frames.
+//! 3. The receiver moves the files into the directory of the log (`super::adopt`).
+//!
+//! Not here: the encoding of the manifest, fetching, and when to switch to the new files (`consensus`).
 
 use std::io;
 use std::path::Path;
@@ -27,7 +29,7 @@ use crate::log::{LogError, ReadError};
 use crate::segment::digest::Digest;
 use crate::segment::sealed::load_sealed;
 use crate::segment::summary::Summary;
-use crate::segment::walk::{Expected, Step};
+use crate::segment::walk::{Continuation, Step};
 use crate::segment::{self, LogTag};
 use crate::storage::io_errors::if_there;
 use crate::storage::salvage::Salvage;
@@ -56,7 +58,7 @@ pub struct SegmentFile {
 }
 
 /// A sealed segment, and its open file.
-type SealedAndOpen = (SegmentFile, Arc<dyn File>);
+type OpenSealedFile = (SegmentFile, Arc<dyn File>);
 
 impl Engine {
     /// Lists the files that contain a log from its start up to `state`, in order. The files do not
@@ -138,7 +140,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`LogError::Io`], also if the file does not exist.
-    pub fn sealed_segment(&self, log: LogId, base: Offset) -> Result<Option<SealedAndOpen>, LogError> {
+    pub fn sealed_segment(&self, log: LogId, base: Offset) -> Result<Option<OpenSealedFile>, LogError> {
         let file = self.open_read(&self.segment_path(log, base))?;
         Ok(self.sealed_file(log, base)?.map(|segment| (segment, file)))
     }
@@ -233,7 +235,7 @@ pub fn verify_file(
         false => expected.len,
     };
 
-    let begin = Expected { offset: expected.base, chain: expected.chain_start };
+    let begin = Continuation { offset: expected.base, chain: expected.chain_start };
     let (summary, step) = Summary::of_file(file, tag, begin, limit).map_err(io)?;
     if let Step::Fault(fault) = step {
         return Err(LogError::StagedFrame {
@@ -280,7 +282,7 @@ pub fn verified_prefix(
         Err(_) => return Ok(0),
     }
 
-    let begin = Expected { offset: expected.base, chain: expected.chain_start };
+    let begin = Continuation { offset: expected.base, chain: expected.chain_start };
     let limit = file.len()?.min(expected.len);
     let (summary, _) = Summary::of_file(file, LogTag::of(cluster, expected.log), begin, limit)?;
     let of_another =

@@ -1,11 +1,13 @@
-//! The report file of a start: `DATA/recovery/<boot epoch, 20 digits>.jsonl`.
+//! Writes the recovery report of a start to `DATA/recovery/<boot epoch, 20 digits>.jsonl`.
 //!
-//! It is for people and their programs; tidelog never reads it. An incomplete or missing report is
-//! therefore harmless. If it cannot be written, this is logged once and has no other effect.
+//! An operator may want to know much later what a start has changed. The file is only for people and their
+//! programs, and tidelog never reads it. So an incomplete or missing file is harmless. If the file cannot be
+//! written, the engine logs that once and continues.
 //!
-//! 1. Every finding is appended when it occurs, without a sync.
-//! 2. [`keep_report`](crate::directory::DataDirectory::keep_report) appends the sums and syncs the
-//!    whole file. If everything was intact and it was never called, there is no file.
+//! 1. The findings about a log, such as cut or damaged bytes, are appended when they occur, without a sync.
+//!    Nothing is appended beyond 16 MiB.
+//! 2. [`keep_report`](crate::directory::DataDirectory::keep_report) appends the totals of all logs and syncs
+//!    the whole file. If everything was intact and that function was never called, there is no file.
 //! 3. Only the reports of the latest starts are kept.
 //!
 //! `docs/formats/recovery-report.md` describes the lines.

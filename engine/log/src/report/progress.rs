@@ -1,6 +1,8 @@
-//! Progress of opening logs.
+//! Reports the progress of opening logs.
 //!
-//! One counter serves all openings. A [`Progress`] is notified after each log, and every
+//! Opening many logs can take long, and an operator must see that the start does not hang.
+//!
+//! All threads that open logs share one set of counters. A [`Progress`] is notified after each log, and every
 //! [`NOTIFY_EVERY_BYTES`] within a long log. No engine lock is held then, so it may call the engine.
 
 use std::fmt;

@@ -1,4 +1,7 @@
-//! Collects the findings of a start, in memory and in the report file.
+//! Collects what recovery has found and changed since the start, in memory and in the report file.
+//!
+//! A node may have very many logs. So only a limited number of logs get their own entry, and the other logs
+//! count only in the totals.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,8 @@
-//! Reads consecutive batches of a segment file with one call, and verifies each.
+//! Reads consecutive batches of a segment file with one call, and verifies each batch.
 //!
-//! The returned batches are slices of the bytes that were read, or copies if they are only a small part of these. So they
-//! keep at most twice their size in memory, and a caller can budget by their lengths.
+//! Returning slices of the read avoids a copy. But a small slice would keep a large buffer alive, and callers
+//! budget their memory by the lengths of the batches. So the batches are copied if they are only a small part
+//! of the read. Either way they keep at most twice their size in memory, or 4 KiB if that is more.
 //!
 //! Not here: where the frame of an offset begins.
 
@@ -35,7 +36,7 @@ pub(crate) struct Span {
 }
 
 /// Verified batches, without those that compaction has emptied.
-pub(crate) struct Taken {
+pub(crate) struct VerifiedBatches {
     pub(crate) batches: Vec<BytesMut>,
     /// Offset after the last batch or gap.
     pub(crate) next: Option<Offset>,
@@ -56,7 +57,7 @@ pub(crate) fn read_batches(
     positions: Range<Position>,
     first_len: usize,
     span: Span,
-) -> io::Result<Taken> {
+) -> io::Result<VerifiedBatches> {
     let left = narrow(positions.end.get().saturating_sub(positions.start.get()));
     let mut wanted = span.max_bytes.max(READ_BYTES_MIN).max(first_len);
     loop {
@@ -84,9 +85,10 @@ fn copy_if_sparse(batches: &mut [BytesMut], read_bytes: usize) {
 
 /// Takes verified batches from `bytes`, which were read at `position`, until the limit, the budget
 /// or the bytes end.
-fn take_batches(bytes: Vec<u8>, position: Position, tag: LogTag, span: Span) -> Taken {
+fn take_batches(bytes: Vec<u8>, position: Position, tag: LogTag, span: Span) -> VerifiedBatches {
     let Span { from, limit, max_bytes } = span;
-    let mut taken = Taken { batches: Vec::new(), next: None, position, faulty: false, longer: None };
+    let mut taken =
+        VerifiedBatches { batches: Vec::new(), next: None, position, faulty: false, longer: None };
     let mut rest = BytesMut::from(Bytes::from(bytes));
     let mut sum = 0_usize;
     while rest.len() >= FRAME_HEADER_BYTES {

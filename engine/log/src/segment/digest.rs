@@ -1,8 +1,11 @@
-//! The digest of the frames of a compacted segment.
+//! The digest that identifies the content of a compacted segment.
 //!
-//! The chains of a segment stay those of the records that it once had. So they do not show which of these
-//! records compaction has left. The digest does: it is a hash over the checksums of all frames, in order. Two
-//! compacted segments with the same digest have the same bytes.
+//! Each frame (stored batch) has a chain, the running hash of the log's history. Equal chains normally prove
+//! that two segments are equal. But compaction keeps the chains of the original records, so the chains do not
+//! show which records are left.
+//!
+//! The digest shows that: it is a hash over the checksums of all frames, in order. Two compacted segments
+//! with the same digest have the same bytes.
 
 use std::io;
 

@@ -1,7 +1,10 @@
-//! The index and the footer that sealing writes after the frames.
+//! The index and the footer, which are written after the frames (stored batches) of a full segment. That is
+//! called sealing.
 //!
-//! A segment is sealed if and only if its footer is valid. The checksum of the footer also covers
-//! the index.
+//! They let a reader find an offset or a time without reading all frames. They are part of the segment file,
+//! so no separate index file can disagree with it.
+//!
+//! A segment is sealed if and only if its footer is valid. The checksum of the footer also covers the index.
 
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};

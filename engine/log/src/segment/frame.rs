@@ -1,4 +1,8 @@
-//! The frame around a batch. It ties the batch to its position, its log and its history.
+//! The frame: a batch as a segment stores it, behind a header of 48 bytes.
+//!
+//! The checksum of a batch does not show whether the batch is at the right place. So the frame header ties
+//! the batch to its position in the file, to its log, and to all earlier batches of that log. The last tie is
+//! the chain, a running hash of these batches.
 
 use std::hash::Hasher;
 use std::ops::Range;

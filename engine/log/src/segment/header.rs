@@ -1,4 +1,7 @@
-//! The header of a segment file: its log and its position in that log.
+//! The header of a segment file: its cluster, its log, its first offset and the chain (the running hash of
+//! the log's history) before that offset.
+//!
+//! A file can be renamed, or copied into the wrong directory. The header shows where the file really belongs.
 
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Chain, ClusterId, LogId, Offset, TimestampMs};

@@ -1,4 +1,7 @@
-//! Reads the end of a sealed segment: the footer and the index before it.
+//! Reads and verifies the footer and the index at the end of a segment file.
+//!
+//! A caller learns from them whether the segment is sealed (complete) and where it ends, without reading its
+//! batches.
 
 use std::io;
 

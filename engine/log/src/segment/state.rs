@@ -1,4 +1,7 @@
-//! The state machine of a segment.
+//! The states of a segment, and the events that change them.
+//!
+//! The state decides whether a segment takes appends, and whether it is durable and may be archived,
+//! compacted or deleted.
 
 /// State of a segment.
 ///

@@ -1,7 +1,9 @@
-//! The fields of a stored batch that the engine needs.
+//! The fields of a stored batch that the engine needs, such as its offsets, its times and its producer.
 //!
-//! Not here: whether the batch is well formed. `tidelog_wire::batch` checks that before the append;
-//! the checksums prove that the batch has not changed since.
+//! The engine reads them from the header of the batch, and does not decode the records for that.
+//!
+//! Not here: whether the batch is well formed. `tidelog_wire::batch` checks that before the append; the
+//! checksums prove that the batch has not changed since.
 
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerId, TimestampMs};

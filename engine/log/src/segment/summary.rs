@@ -1,5 +1,8 @@
-//! The data that sealing needs about the frames of a segment. Built frame by frame, always with the
-//! same result.
+//! The summary of a segment: its sparse index, its end and its largest timestamp.
+//!
+//! Sealing, which writes the index and the footer of a full segment, needs these facts, and should not have
+//! to read the segment again. So the writer adds each frame (stored batch) to the summary when it appends the
+//! frame. After a restart, a walk over the file builds the same summary.
 
 use std::io;
 
@@ -10,7 +13,7 @@ use super::LogTag;
 use super::footer::{Footer, INDEX_EVERY, IndexEntry};
 use super::header::FIRST_FRAME;
 use super::stored::BatchFacts;
-use super::walk::{Depth, Expected, Step, Walk, Walked};
+use super::walk::{Continuation, Depth, Step, VerifiedFrame, Walk};
 use crate::storage::{File, Position};
 
 /// Summary of the frames of a segment.
@@ -50,7 +53,7 @@ impl Summary {
     pub(crate) fn of_file(
         file: &dyn File,
         tag: LogTag,
-        expected: Expected,
+        expected: Continuation,
         limit: u64,
     ) -> io::Result<(Self, Step)> {
         let mut summary = Self::new(expected.offset, expected.chain);
@@ -64,7 +67,7 @@ impl Summary {
     }
 
     /// Adds a frame.
-    pub(crate) fn take(&mut self, walked: &Walked) {
+    pub(crate) fn take(&mut self, walked: &VerifiedFrame) {
         match &walked.batch {
             Some(batch) => self.add(walked.position, walked.end(), batch, walked.header.chain),
             None => {

@@ -1,9 +1,12 @@
-//! Reads the frames of a segment file in order and verifies each of them.
+//! Reads the frames (stored batches) of a segment file in order, and verifies each frame.
 //!
-//! A [`Walk`] reads ahead in large pieces and returns one frame at a time. At the first frame that
-//! does not verify it stops and returns the reason. [`Walk::resync`] then searches for the next
-//! valid frame, byte by byte. That is safe because the checksum of a frame covers its position and
-//! its log, so a frame is valid only where it was written.
+//! A [`Walk`] reads ahead in large pieces and returns one frame at a time. At the first frame that does not
+//! verify, it stops and returns the reason.
+//!
+//! The length of a damaged frame cannot be trusted, so the start of the next frame is unknown.
+//! [`Walk::resync`] searches for it, byte by byte. That is safe because the checksum of a frame covers its
+//! position and its log, so bytes inside a record, or a frame from another position, are not mistaken for the
+//! next frame.
 
 use std::io;
 
@@ -30,21 +33,21 @@ pub(crate) enum Depth {
 
 /// The offset and the chain that the next frame must continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Expected {
+pub(crate) struct Continuation {
     pub(crate) offset: Offset,
     pub(crate) chain: Chain,
 }
 
 /// A verified frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Walked {
+pub(crate) struct VerifiedFrame {
     pub(crate) position: Position,
     pub(crate) header: FrameHeader,
     /// `None` for a marker and a gap.
     pub(crate) batch: Option<BatchFacts>,
 }
 
-impl Walked {
+impl VerifiedFrame {
     pub(crate) fn end(&self) -> Position {
         self.header.end(self.position)
     }
@@ -74,7 +77,7 @@ impl Walked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// A verified frame.
-    Frame(Walked),
+    Frame(VerifiedFrame),
     /// The limit was reached, or only zeros follow where a header would be.
     End,
     /// The bytes are not a valid next frame.
@@ -90,7 +93,7 @@ pub(crate) struct Walk<'a> {
     /// Upper bound for the end of the frames.
     limit: u64,
     /// `None` after a resync, until the next frame states offset and chain.
-    expected: Option<Expected>,
+    expected: Option<Continuation>,
     buffer: Vec<u8>,
     buffer_at: u64,
 }
@@ -102,7 +105,7 @@ impl<'a> Walk<'a> {
         depth: Depth,
         from: Position,
         limit: u64,
-        expected: Option<Expected>,
+        expected: Option<Continuation>,
     ) -> Self {
         Self { file, tag, depth, position: from, limit, expected, buffer: Vec::new(), buffer_at: 0 }
     }
@@ -140,7 +143,7 @@ impl<'a> Walk<'a> {
 
     /// Searches for the next valid frame of this log after a fault and returns it. The walk
     /// continues after that frame. Returns `None` if there is no valid frame up to the limit.
-    pub(crate) fn resync(&mut self) -> io::Result<Option<Walked>> {
+    pub(crate) fn resync(&mut self) -> io::Result<Option<VerifiedFrame>> {
         let mut at = match self.depth {
             // The record count of the last batch was not verified. The frame at this position may
             // be the valid one.
@@ -161,16 +164,16 @@ impl<'a> Walk<'a> {
 
     /// Returns the next valid frame of this log, whatever is before it. `None`: there is none up to
     /// the limit.
-    pub(crate) fn next_valid(&mut self) -> io::Result<Option<Walked>> {
+    pub(crate) fn next_valid(&mut self) -> io::Result<Option<VerifiedFrame>> {
         match self.step()? {
             Step::Frame(walked) => Ok(Some(walked)),
             Step::End | Step::Fault(_) => self.resync(),
         }
     }
 
-    fn go_behind(&mut self, walked: &Walked) {
+    fn go_behind(&mut self, walked: &VerifiedFrame) {
         self.position = walked.end();
-        self.expected = Some(Expected { offset: walked.ends(), chain: walked.header.chain });
+        self.expected = Some(Continuation { offset: walked.ends(), chain: walked.header.chain });
     }
 
     /// Whether a frame of this log could begin at `at`. Compares only the tag, which is cheaper
@@ -183,7 +186,7 @@ impl<'a> Walk<'a> {
 
     /// Verifies the frame at `at`. Until the header checksum holds, reads only the header and the
     /// batch bytes that this checksum covers, so a corrupt length field cannot cause a large read.
-    fn frame(&mut self, at: u64) -> io::Result<Result<Walked, FrameFault>> {
+    fn frame(&mut self, at: u64) -> io::Result<Result<VerifiedFrame, FrameFault>> {
         let position = Position(at);
         let tag = self.tag;
         let limit = self.limit;
@@ -198,7 +201,7 @@ impl<'a> Walk<'a> {
         }
         if header.is_marker() {
             let verified = header.verify(position, &[], tag).and_then(|()| self.verify_marker(&header));
-            return Ok(verified.map(|()| Walked { position, header, batch: None }));
+            return Ok(verified.map(|()| VerifiedFrame { position, header, batch: None }));
         }
         if header.end(position).get() > limit {
             return Ok(Err(FrameFault::Short));
@@ -219,7 +222,7 @@ impl<'a> Walk<'a> {
         let expected = self.expected;
         let Some(batch) = self.bytes(batch_at, wanted)? else { return Ok(Err(FrameFault::Short)) };
 
-        Ok(verify_batch(&header, batch, batch_len, depth, expected).map(|batch| Walked {
+        Ok(verify_batch(&header, batch, batch_len, depth, expected).map(|batch| VerifiedFrame {
             position,
             header,
             batch: Some(batch),
@@ -227,7 +230,7 @@ impl<'a> Walk<'a> {
     }
 
     /// The batch of the frame that the last step returned.
-    pub(crate) fn batch_bytes(&mut self, walked: &Walked) -> io::Result<Bytes> {
+    pub(crate) fn batch_bytes(&mut self, walked: &VerifiedFrame) -> io::Result<Bytes> {
         let at = walked.position.get().saturating_add(wide(FRAME_HEADER_BYTES));
         let len = narrow(walked.end().get().saturating_sub(at));
         Ok(self.bytes(at, len)?.map(Bytes::copy_from_slice).unwrap_or_default())
@@ -287,7 +290,7 @@ pub(crate) fn verify_batch(
     bytes: &[u8],
     batch_len: usize,
     depth: Depth,
-    expected: Option<Expected>,
+    expected: Option<Continuation>,
 ) -> Result<BatchFacts, FrameFault> {
     let batch = BatchFacts::decode(bytes).ok_or(FrameFault::Short)?;
     if batch.len != wide(batch_len) {

@@ -1,4 +1,7 @@
-//! Disk space used by a directory. For metrics, where a rough result is better than a slow one.
+//! Measures the disk space that the files in a directory use.
+//!
+//! Metrics need this number, and a rough result is better for them than a slow result. So only a limited
+//! number of files is examined.
 //!
 //! Not here: free space, which the operating system knows.
 

@@ -1,10 +1,10 @@
-//! Bytes that a failed sync may have left in the page cache.
+//! Makes bytes durable that a failed sync may have left only in the page cache.
 //!
 //! Linux marks the pages of a failed sync as clean. They stay readable, also for the next process, but no
-//! sync writes them. On ext4 of Linux 6.12, writing them again is not enough either: the sync succeeds,
-//! and new blocks still read as zeros after a reboot (`findings/ext4-rewrite-after-failed-sync.sh`).
+//! sync writes them. On ext4 of Linux 6.12, writing them again is not enough either: the sync succeeds, and
+//! new blocks still read as zeros after a reboot (`findings/ext4-rewrite-after-failed-sync.sh`).
 //!
-//! So such bytes are read, dropped from the cache, and only then written again.
+//! So these bytes are read, dropped from the cache, and only then written again.
 
 use std::io;
 use std::ops::Range;

@@ -1,9 +1,11 @@
-//! The storage of an open engine. If the operating system has no file descriptor left, closes idle
-//! segment files and retries.
+//! Retries a file operation that failed because the operating system had no file descriptor left.
 //!
-//! The budgets of `super::open_files` and `super::writer_files` leave descriptors for sockets and
-//! the raft log. They do not know how many other files the process and the machine have open. A
-//! lack of descriptors causes an error only if no idle file is left to close.
+//! The limits for open segment files (`super::open_files`, `super::writer_files`) leave descriptors for
+//! sockets and the raft log. But they do not know how many other files the process and the machine have open.
+//!
+//! So an open engine wraps its storage in this type. If no descriptor is left, it closes idle segment files
+//! and retries. A lack of descriptors causes an error only if no idle file is left to close, or if four
+//! retries have failed.
 
 use std::io;
 use std::path::Path;

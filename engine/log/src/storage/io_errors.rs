@@ -1,4 +1,7 @@
-//! What an error of the operating system means to the engine.
+//! Sorts the errors of the operating system by what they mean to the engine.
+//!
+//! A full disk and a lack of file descriptors may pass, so the engine can try again later. An error of the
+//! medium may mean that bytes are lost. Each case needs another reaction.
 
 use std::io::{self, ErrorKind};
 
@@ -27,17 +30,17 @@ pub(crate) fn is_out_of_handles(error: &io::Error) -> bool {
 /// done with the file.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct NotOpened(io::Error);
+struct LazyOpenError(io::Error);
 
 /// Marks the error of a lazy opening if it means a lack of file descriptors. A write to an open
 /// file may fail with the same error number, but then part of the data may have been written.
 pub(crate) fn not_opened(error: io::Error) -> io::Error {
-    if is_out_of_handles(&error) { io::Error::new(error.kind(), NotOpened(error)) } else { error }
+    if is_out_of_handles(&error) { io::Error::new(error.kind(), LazyOpenError(error)) } else { error }
 }
 
 /// Whether an error was marked by [`not_opened`].
 pub(crate) fn is_not_opened(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<NotOpened>())
+    error.get_ref().is_some_and(|inner| inner.is::<LazyOpenError>())
 }
 
 /// Whether an error means that the medium cannot return these bytes. False if the process lacks a

@@ -30,7 +30,7 @@ const DIRECTORIES_MAX: usize = 100_000;
 
 /// What to do about unreadable bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unreadable {
+pub(crate) enum UnreadablePolicy {
     /// Move nothing.
     Refuse,
     /// Fill these bytes of the copy with a pattern.
@@ -57,7 +57,7 @@ pub fn move_to(storage: &dyn Storage, from: &Path, to: &Path) -> io::Result<()> 
         staged.push(".moving");
         let staged = PathBuf::from(staged);
         remove_if_there(storage, &staged)?;
-        copy_to(storage, from, &staged, Unreadable::Refuse)?;
+        copy_to(storage, from, &staged, UnreadablePolicy::Refuse)?;
         storage.rename(&staged, to)?;
     }
 
@@ -74,7 +74,7 @@ pub(crate) fn copy_to(
     storage: &dyn Storage,
     from: &Path,
     to: &Path,
-    unreadable: Unreadable,
+    unreadable: UnreadablePolicy,
 ) -> io::Result<Vec<RefusedRange>> {
     let copied = match kind_of(storage, from)? {
         EntryKind::File => copy_file(storage, from, to, unreadable),
@@ -93,7 +93,7 @@ fn copy_directory(
     storage: &dyn Storage,
     from: &Path,
     to: &Path,
-    unreadable: Unreadable,
+    unreadable: UnreadablePolicy,
 ) -> io::Result<Vec<RefusedRange>> {
     let found = tree(storage, from)?;
     let device = storage.facts(from)?.device;
@@ -123,7 +123,7 @@ fn copy_file(
     storage: &dyn Storage,
     from: &Path,
     to: &Path,
-    unreadable: Unreadable,
+    unreadable: UnreadablePolicy,
 ) -> io::Result<Vec<RefusedRange>> {
     let file = storage.open(from, OpenMode::Read)?;
     let copy_all = |source: &dyn File| -> io::Result<()> {
@@ -132,8 +132,8 @@ fn copy_file(
         copy.sync()
     };
     match unreadable {
-        Unreadable::Refuse => copy_all(file.as_ref()).map(|()| Vec::new()),
-        Unreadable::Fill => {
+        UnreadablePolicy::Refuse => copy_all(file.as_ref()).map(|()| Vec::new()),
+        UnreadablePolicy::Fill => {
             let source = Salvage::new(file);
             copy_all(&source)?;
             Ok(source.all_refused().into_iter().map(|range| (from.to_path_buf(), range)).collect())

@@ -1,13 +1,14 @@
-//! Cache of segment files that are open for reading, limited by a budget. Closes the least recently
-//! used file first.
+//! A cache of the segment files that are open for reading.
 //!
-//! Writers have their own handles (`super::writer_files`), so that the kernel reports a failed
-//! write-back to the handle that wrote. The index of a sealed segment is cached together with its
-//! file.
+//! Opening a file for each read is slow, but a node has more segments than file descriptors. So the cache has
+//! a budget, and closes the least recently used file first.
 //!
-//! The key contains the log session (`crate::log::sessions`). A file opened by a late reader of an
-//! earlier session is therefore never given to readers of the next one, for which the same name may
-//! be another file.
+//! Writers have their own handles (`super::writer_files`), so that the kernel reports a failed write-back to
+//! the handle that wrote. The index of a sealed segment is cached together with its file.
+//!
+//! The key of the cache contains the session of the log, which lasts until the log is removed or opened again
+//! (`crate::log::sessions`). A file opened by a late reader of an earlier session is therefore never given to
+//! readers of the next session, for which the same name may be another file.
 
 use std::io;
 use std::num::NonZeroUsize;

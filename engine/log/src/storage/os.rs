@@ -5,12 +5,12 @@
 //! length, but not the timestamps of the file. Directories are synced by `fsync` of their own
 //! descriptor.
 //!
-//! Directories are created with mode 700 and files with mode 600, whatever the umask, so that other
-//! users of the machine cannot read the records.
+//! Directories are created with mode 700 and files with mode 600, so that other users of the machine
+//! cannot read the records. The umask can only remove permissions from these modes.
 //!
-//! Only this file of the engine uses `std::fs`.
+//! Apart from the loading of master keys (`encryption::source`), only this file of the engine uses `std::fs`.
 //!
-//! Not here: error handling. Errors are returned unchanged.
+//! Not here: error handling. Errors are passed on to the caller.
 #![expect(clippy::disallowed_methods, reason = "this file is the one behind the Storage trait")]
 
 use std::collections::BTreeSet;

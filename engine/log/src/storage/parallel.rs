@@ -1,4 +1,6 @@
-//! Runs the same work for many items on several threads.
+//! Runs the same work for many items on several threads, and returns the results in order.
+//!
+//! Opening or syncing a log mostly waits for the disk, so the engine does that for many logs at once.
 
 use crate::locks::atomic::{AtomicUsize, Ordering};
 use crate::locks::{OnceLock, scope, spawn_in};

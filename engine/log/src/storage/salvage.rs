@@ -1,12 +1,14 @@
-//! Reads a file from a disk that returns errors for some of its blocks.
+//! Reads as much as possible of a file whose disk returns errors for some blocks.
 //!
-//! If a read fails, it is repeated block by block. Blocks that still fail are recorded and filled
-//! with a pattern. No frame, header or footer verifies over that pattern unless the original bytes
-//! were the same. Callers can therefore treat unreadable blocks like corrupt ones: the data around
-//! them is used, and only their content is lost. [`File::refused`] tells whether a range was
-//! unreadable or corrupt.
+//! One bad block makes a whole read fail, although the other blocks still have intact records.
 //!
-//! A read beyond the end of the file, or an error that does not concern the medium, fails as usual.
+//! If a read fails, it is repeated block by block. Blocks that fail again, with any error, are recorded and
+//! filled with a pattern. No frame, header or footer verifies over that pattern unless the original bytes
+//! were the same. Callers can therefore treat unreadable blocks like corrupt blocks: the data around them is
+//! used, and only their content is lost. [`File::refused`] tells whether a range was unreadable or corrupt.
+//!
+//! The repetition happens only if the first error concerns the medium. A read beyond the end of the file, or
+//! a lack of memory, file descriptors or permissions, fails at once.
 
 use std::io;
 use std::ops::Range;
@@ -31,11 +33,11 @@ const PATTERN: u8 = 0xa5;
 #[derive(Debug)]
 pub struct Salvage {
     file: Arc<dyn File>,
-    refused: Mutex<Refused>,
+    refused: Mutex<RefusedRanges>,
 }
 
 #[derive(Debug, Default)]
-struct Refused {
+struct RefusedRanges {
     /// In rising order, without touching ranges.
     ranges: Vec<Range<u64>>,
     error: Option<String>,
@@ -86,7 +88,7 @@ impl Salvage {
     }
 }
 
-impl Refused {
+impl RefusedRanges {
     fn add(&mut self, range: Range<u64>, error: String) {
         self.error.get_or_insert(error);
         let mut merged = range;

@@ -1,14 +1,16 @@
-//! A simulated disk in memory whose faults depend on a seed. Tests and the simulator use it as
-//! their [`Storage`].
+//! A simulated disk in memory, whose faults depend on a seed.
 //!
-//! It keeps the durable state and the cached state apart. Reads see the cache. `sync` and
-//! `sync_dir` copy the cache to the disk. A crash decides what happens to the difference. If only
-//! the process dies, nothing is lost. After a power cut any unsynced change may be lost; `contents`
-//! and `names` describe how. After a crash all handles and locks of the old process fail, and the
-//! caller opens its files again as a new process would.
+//! Real disks fail too rarely for tests, and never twice in the same way. So tests and the simulator use this
+//! disk as their [`Storage`].
 //!
-//! The result depends only on the seed and the order of calls. The same calls produce the same
-//! bytes and the same [`SimDisk::trace`].
+//! It keeps the durable state and the cached state apart. Reads see the cache. `sync` and `sync_dir` copy the
+//! cache to the disk. A crash decides what happens to the difference. If only the process dies, nothing is
+//! lost. After a power cut any unsynced change may be lost; `contents` and `names` describe how. After a
+//! crash all handles and locks of the old process fail, and the caller opens its files again as a new process
+//! would.
+//!
+//! The result depends only on the seed and the order of calls. The same calls produce the same bytes and the
+//! same [`SimDisk::trace`].
 //!
 //! `tidelog-disk-contracts` checks the same behavior here and on real file systems.
 //!
@@ -32,13 +34,13 @@ use tidelog_wire::lengths::{narrow, wide};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 pub use chance::Decision;
-pub use fault::{Call, Failure, Fault, Lasting, Operation, Written};
+pub use fault::{Call, Failure, Fault, Operation, Recurrence, WrittenPart};
 
 use super::{Position, Storage};
 use crate::locks::{Arc, Mutex, MutexGuard, locked};
 use chance::Chance;
 use contents::Style;
-use fault::{Faults, Struck};
+use fault::{FaultEffect, Faults};
 use image::PAGE;
 use names::{Ino, Names};
 
@@ -371,7 +373,7 @@ impl State {
     }
 
     /// Counts and records an operation. Returns the fault that affects it.
-    fn begin(&mut self, operation: Operation, path: &Path, detail: u64) -> io::Result<Option<Struck>> {
+    fn begin(&mut self, operation: Operation, path: &Path, detail: u64) -> io::Result<Option<FaultEffect>> {
         if self.is_stopped() {
             return Err(dead("the simulated machine has stopped"));
         }

@@ -1,10 +1,12 @@
-//! The hardware baseline of a durable append: writes the same bytes to an existing file and syncs
-//! it.
+//! Measures what the hardware needs for a durable append: it writes the same bytes to an existing file and
+//! syncs the file.
 //!
-//! No log can make a batch durable with less work. The file is filled with zeros and synced in
-//! advance, so a sync has no metadata to write. Writes run through the file and wrap around at its
-//! end. Every measured durable append is compared with this baseline, on the same file system and
-//! in the same run.
+//! The time of an append says little about the engine unless the speed of the disk is known.
+//!
+//! No log can make a batch durable with less work than this baseline. The file is filled with zeros and
+//! synced in advance, so a sync has no metadata to write. Writes run through the file and wrap around at its
+//! end. Every measured durable append is compared with this baseline, on the same file system and in the same
+//! run.
 //!
 //! Not here: clocks. The caller measures the time.
 

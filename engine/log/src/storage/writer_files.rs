@@ -1,19 +1,20 @@
-//! The segment files that logs append to. Each is opened on first use and closed when its
-//! descriptor is needed.
+//! The segment files that logs append to. Each file is opened on first use, and closed when its descriptor is
+//! needed elsewhere.
 //!
-//! A node may have more logs than the process may have open files. A [`WriterFile`] therefore
-//! represents a segment whether its file is open or not, and the first operation opens it. When
-//! more files are open than the budget allows, idle ones are closed. The clock algorithm selects
-//! them: it skips files that were used since its last pass.
+//! A node may have more logs than the process may have open files. A [`WriterFile`] therefore represents a
+//! segment whether its file is open or not, and the first operation opens it. When more files are open than
+//! the budget allows, idle files are closed. The clock algorithm selects them: it skips files that were used
+//! since its last pass.
 //!
-//! **A file is synced before it is closed, through the handle that wrote.** Linux reports a failed
-//! write-back to each handle that is open at that time. A handle opened later gets the error only
-//! if no other handle has received it and the inode is still in memory. A checkpoint must therefore
-//! not rely on the sync of a reopened file for writes of an earlier handle. It never has to: a
-//! closed file is clean, and its `sync` has nothing to do.
+//! **A file is synced before it is closed, through the handle that wrote.** Linux reports a failed write-back
+//! to each handle that is open at that time. A handle opened later gets the error only if no other handle has
+//! received it and the inode is still in memory. A checkpoint must therefore not rely on the sync of a
+//! reopened file for writes of an earlier handle. It never has to: a closed file is clean, and its `sync` has
+//! nothing to do.
 //!
-//! The kernel reports lost bytes only once. So only one thread at a time syncs a file, and a
-//! failure is remembered. Every later sync then fails too, and the log is fenced.
+//! The kernel reports lost bytes only once. So only one thread at a time syncs a file, and a failure is
+//! remembered. Every later sync then fails too, and the log is fenced: it refuses all appends until it is
+//! opened again.
 //!
 //! Not here: files that are open for reading (`super::open_files`).
 
@@ -50,13 +51,13 @@ pub(crate) struct WriterFiles {
 
 #[derive(Debug, Default)]
 struct Ring {
-    open: BTreeMap<u64, Listed>,
+    open: BTreeMap<u64, RingEntry>,
     last: u64,
     hand: u64,
 }
 
 #[derive(Debug)]
-struct Listed {
+struct RingEntry {
     file: Weak<WriterFile>,
     used: Arc<AtomicBool>,
 }
@@ -96,7 +97,7 @@ impl WriterFiles {
         let mut ring = locked(&self.ring);
         ring.last = ring.last.wrapping_add(1);
         let number = ring.last;
-        ring.open.insert(number, Listed { file: Weak::clone(&file.this), used: Arc::clone(&file.used) });
+        ring.open.insert(number, RingEntry { file: Weak::clone(&file.this), used: Arc::clone(&file.used) });
         number
     }
 
@@ -141,7 +142,7 @@ pub(crate) struct WriterFile {
     dir: Arc<PathBuf>,
     base: Offset,
     /// Read-locked while the handle is used, write-locked while the file is opened or closed.
-    open: RwLock<Option<Open>>,
+    open: RwLock<Option<OpenHandle>>,
     used: Arc<AtomicBool>,
     /// Number of completed writes.
     written: AtomicU64,
@@ -152,7 +153,7 @@ pub(crate) struct WriterFile {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenHandle {
     file: Arc<dyn File>,
     number: u64,
 }
@@ -199,7 +200,7 @@ impl WriterFile {
             closed @ None => {
                 let path = self.dir.join(segment::file_name(self.base));
                 let file = self.storage.open(&path, mode).map_err(not_opened)?;
-                closed.insert(Open { file, number: self.files.opened(self) })
+                closed.insert(OpenHandle { file, number: self.files.opened(self) })
             }
         };
         work(open.file.as_ref())

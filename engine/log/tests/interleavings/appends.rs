@@ -6,13 +6,13 @@ use std::sync::Arc;
 use shuttle::sync::{Condvar, Mutex};
 use shuttle::thread;
 use tidelog_engine::embedded::EmbeddedError;
-use tidelog_engine::log::{LogReader, SyncJob, Visible};
+use tidelog_engine::log::{LogReader, SyncJob, Visibility};
 use tidelog_engine::replica::{Engine, LogState, Pin};
 use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, SimDisk};
 use tidelog_wire::ids::{Offset, RaftIndex};
 
-use crate::stage::{NOW, PowerCut, Sent, TINY, Watcher, append_small, disk, shared_log, small};
+use crate::stage::{NOW, PowerCut, SentBatches, TINY, Watcher, append_small, disk, shared_log, small};
 use crate::world::{self, GROUP, LOG, checkpoint, read_all};
 
 /// Several threads append and wait, one calls idle, and segments end all the time. All acknowledged
@@ -20,7 +20,7 @@ use crate::world::{self, GROUP, LOG, checkpoint, read_all};
 pub(crate) fn group_commit() {
     let disk = disk();
     let (_engine, log) = shared_log(&disk);
-    let sent = Arc::new(Sent::default());
+    let sent = Arc::new(SentBatches::default());
     let threads: Vec<_> = (0..3)
         .map(|thread| {
             let disk = disk.clone();
@@ -114,7 +114,7 @@ pub(crate) fn callbacks_that_ask_back() {
         }
     };
 
-    let early = log.reader().seeing(Visible::Appended);
+    let early = log.reader().seeing(Visibility::Appended);
     let waiting = [
         log.reader().on_advance(Offset(0), Box::new(ask(10))),
         log.reader().on_advance(Offset(1), Box::new(ask(11))),
@@ -223,7 +223,7 @@ pub(crate) fn sync_jobs_and_rolls() {
 }
 
 /// Data for a checkpoint: created by the applying thread, written by another one.
-type Due = (tidelog_engine::replica::Checkpoint, SyncJob, Pin);
+type PendingCheckpoint = (tidelog_engine::replica::Checkpoint, SyncJob, Pin);
 
 /// Under consensus one thread appends, ends segments and raises the log start, while another writes
 /// checkpoints. After a power cut, each written checkpoint is sufficient for a start.
@@ -231,7 +231,7 @@ pub(crate) fn trims_and_checkpoints() {
     let disk = disk();
     let engine = Engine::open(disk.storage(), world::data(), world::options()).unwrap();
     let (mut writer, _) = engine.open_log(LOG, TINY, None).unwrap();
-    let queue: Arc<Queue<Due>> = Arc::default();
+    let queue: Arc<Queue<PendingCheckpoint>> = Arc::default();
     let checkpointer = {
         let queue = Arc::clone(&queue);
         let engine = Arc::clone(&engine);
@@ -274,7 +274,12 @@ fn restarts_at_its_checkpoint(cut: &SimDisk) -> RaftIndex {
     loaded.newest.applied.index
 }
 
-fn keep_checkpoints(queue: &Queue<Due>, engine: &Engine, disk: &SimDisk, reader: &LogReader) -> Vec<SimDisk> {
+fn keep_checkpoints(
+    queue: &Queue<PendingCheckpoint>,
+    engine: &Engine,
+    disk: &SimDisk,
+    reader: &LogReader,
+) -> Vec<SimDisk> {
     let mut cuts = Vec::new();
     let mut watcher = Watcher::default();
     while let Some((due, job, pin)) = queue.take() {

@@ -16,11 +16,11 @@ const OTHER: LogId = LogId { partition: Partition(5), ..LOG };
 
 /// Calls the engine whenever it gets the progress of opening.
 #[derive(Debug, Default)]
-struct Asks {
+struct ReentrantProgress {
     engine: OnceLock<Weak<Engine>>,
 }
 
-impl Progress for Asks {
+impl Progress for ReentrantProgress {
     fn opening(&self, at: OpenProgress) {
         let Some(engine) = self.engine.get().and_then(Weak::upgrade) else { return };
         // Read before the progress, which may have risen since.
@@ -49,7 +49,7 @@ pub(crate) fn overlapping_openings() {
         }
     }
 
-    let asks = Arc::new(Asks::default());
+    let asks = Arc::new(ReentrantProgress::default());
     let listener = Arc::clone(&asks);
     let progress: Arc<dyn Progress> = listener;
     let options =

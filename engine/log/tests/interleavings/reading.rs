@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use shuttle::thread;
-use tidelog_engine::log::{ReadError, Visible};
+use tidelog_engine::log::{ReadError, Visibility};
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::{Offset, TimestampMs};
 
-use crate::stage::{NOW, Sent, TINY, Waker, Watcher, disk, shared_log, small, tail};
+use crate::stage::{NOW, SentBatches, TINY, Waker, Watcher, disk, shared_log, small, tail};
 use crate::world::{self, LOG, append, batch, make_checkpoint, read_all};
 
 /// One reader waits for appended records, another for durable ones. The first is woken without a
@@ -16,8 +16,8 @@ pub(crate) fn tailing_readers() {
     let disk = disk();
     let (_engine, log) = shared_log(&disk);
     let durable = log.reader();
-    let early = log.reader().seeing(Visible::Appended);
-    let sent = Arc::new(Sent::default());
+    let early = log.reader().seeing(Visibility::Appended);
+    let sent = Arc::new(SentBatches::default());
     let seen = Arc::new(Waker::default());
     let waiting = thread::spawn(move || tail(&durable, Offset(4)).0);
     let hasty = {
@@ -58,7 +58,7 @@ pub(crate) fn tailing_readers() {
 pub(crate) fn readers_and_trims() {
     let disk = disk();
     let (_engine, log) = shared_log(&disk);
-    let sent = Arc::new(Sent::default());
+    let sent = Arc::new(SentBatches::default());
     for number in 0..4 {
         let batch = small(number);
         sent.note(&log.append(&batch, NOW).unwrap(), &batch);

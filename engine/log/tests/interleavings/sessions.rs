@@ -8,7 +8,7 @@ use tidelog_engine::log::{LogError, ReadError};
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::{Generation, LogId, Offset, TimestampMs};
 
-use crate::stage::{NOW, Sent, TINY, disk, shared_log, small, tail};
+use crate::stage::{NOW, SentBatches, TINY, disk, shared_log, small, tail};
 use crate::world::{self, LOG, append, read_all};
 
 const NEXT_GENERATION: LogId = LogId { generation: Generation(8), ..LOG };
@@ -18,7 +18,7 @@ const NEXT_GENERATION: LogId = LogId { generation: Generation(8), ..LOG };
 pub(crate) fn removed_while_read() {
     let disk = disk();
     let (engine, log) = shared_log(&disk);
-    let sent = Arc::new(Sent::default());
+    let sent = Arc::new(SentBatches::default());
     for number in 0..3 {
         let batch = small(number);
         sent.note(&log.append_durable(&batch, NOW).unwrap(), &batch);

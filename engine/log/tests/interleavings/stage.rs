@@ -8,7 +8,7 @@ use bytes::Bytes;
 use shuttle::sync::{Condvar, Mutex};
 use tidelog_engine::directory::Options;
 use tidelog_engine::embedded::{BatchLog, Engine, LogConfig};
-use tidelog_engine::log::{AppendStamp, Appended, LogReader, LogWriter, ReadError, Visible};
+use tidelog_engine::log::{AppendStamp, AppendedBatch, LogReader, LogWriter, ReadError, Visibility};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_wire::batch::{Batch, BatchLimits};
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, RaftIndex, TimestampMs};
@@ -53,12 +53,12 @@ pub(crate) fn shared_log(disk: &SimDisk) -> (Arc<Engine>, BatchLog) {
 
 /// The appended records by offset.
 #[derive(Default)]
-pub(crate) struct Sent {
+pub(crate) struct SentBatches {
     batches: Mutex<BTreeMap<Offset, Bytes>>,
 }
 
-impl Sent {
-    pub(crate) fn note(&self, appended: &Appended, batch: &Batch) {
+impl SentBatches {
+    pub(crate) fn note(&self, appended: &AppendedBatch, batch: &Batch) {
         let before = self.batches.lock().unwrap().insert(appended.base_offset, batch.body());
         assert_eq!(before, None, "{} was assigned twice", appended.base_offset);
     }
@@ -88,7 +88,7 @@ impl Watcher {
         // Each value may rise between two reads, so the lower one is read first.
         let start = reader.start();
         let durable = reader.durable_end();
-        let end = reader.seeing(Visible::Appended).end();
+        let end = reader.seeing(Visibility::Appended).end();
         assert!(start <= durable && durable <= end, "{start} {durable} {end}");
         let (last_start, last_durable, last_end) = self.last;
         assert!(last_start <= start && last_durable <= durable && last_end <= end);
@@ -166,18 +166,18 @@ pub(crate) fn tail(reader: &LogReader, enough: Offset) -> (Vec<(Offset, Bytes)>,
 /// A copy of the disk as after a power cut at this moment, with the last acknowledged append.
 pub(crate) struct PowerCut {
     disk: SimDisk,
-    acknowledged: Appended,
+    acknowledged: AppendedBatch,
 }
 
 impl PowerCut {
-    pub(crate) fn now(disk: &SimDisk, acknowledged: Appended) -> Self {
+    pub(crate) fn now(disk: &SimDisk, acknowledged: AppendedBatch) -> Self {
         let copy = disk.fork();
         copy.crash(Crash::LoseUnsynced);
         Self { disk: copy, acknowledged }
     }
 
     /// Checks that all acknowledged records are there or were trimmed.
-    pub(crate) fn check(&self, log: LogId, sent: &Sent) {
+    pub(crate) fn check(&self, log: LogId, sent: &SentBatches) {
         let engine = embedded(&self.disk);
         let (log, recovery) = engine.open_log(log, TINY).unwrap();
         assert_eq!(recovery.damage, []);

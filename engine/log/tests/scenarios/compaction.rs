@@ -10,11 +10,13 @@ use tidelog_engine::log::compaction::{Compaction, CompactionGoal, CompactionStep
 use tidelog_engine::log::{AppendStamp, LogReader, LogWriter, ReadError};
 use tidelog_engine::offline;
 use tidelog_engine::replica::{Engine, LogState};
-use tidelog_engine::storage::sim_disk::{Call, Crash, Failure, Fault, Lasting, Operation, SimDisk, Written};
+use tidelog_engine::storage::sim_disk::{
+    Call, Crash, Failure, Fault, Operation, Recurrence, SimDisk, WrittenPart,
+};
 use tidelog_testkit::sized;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchHeader, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Records};
 
 use crate::world::{
     Content, LOG, data, empty_replica, engine, formatted, log_files, make_checkpoint, open, segment_path,
@@ -29,7 +31,7 @@ const LAST: u64 = 150;
 const KEYS_MAX: usize = 1_000;
 
 /// Offset, key and value of a record.
-type Seen = (u64, Bytes, Option<Bytes>);
+type RecordParts = (u64, Bytes, Option<Bytes>);
 
 /// A repeatable number that looks random.
 fn mixed(number: u64) -> u64 {
@@ -47,7 +49,7 @@ fn keyed(number: u64, has_producers: bool) -> Batch {
         let value = format!("{number}.{record} {random:060}");
         let value = (!(random / 12).is_multiple_of(5)).then_some(value.as_bytes());
         let pushed = builder.push(TimestampMs(1), Some(key.as_bytes()), value, &[]);
-        assert_eq!(pushed, Ok(Pushed::Taken));
+        assert_eq!(pushed, Ok(PushOutcome::Taken));
     }
 
     let id = ProducerId(i64::try_from(number % 3).unwrap());
@@ -109,7 +111,7 @@ impl Replica {
 }
 
 /// All records from `from` on.
-fn records(reader: &LogReader, from: u64) -> Vec<Seen> {
+fn records(reader: &LogReader, from: u64) -> Vec<RecordParts> {
     let mut at = Offset(from);
     let mut seen = Vec::new();
     while at < reader.end() {
@@ -127,10 +129,10 @@ fn records(reader: &LogReader, from: u64) -> Vec<Seen> {
 }
 
 /// The records that must be left of `all`.
-fn compacted(all: &[Seen], goal: CompactionGoal) -> Vec<Seen> {
+fn compacted(all: &[RecordParts], goal: CompactionGoal) -> Vec<RecordParts> {
     let covered = all.iter().filter(|(offset, ..)| *offset < goal.keys.get());
     let last: BTreeMap<&Bytes, u64> = covered.map(|(offset, key, _)| (key, *offset)).collect();
-    let stays = |(offset, key, value): &&Seen| {
+    let stays = |(offset, key, value): &&RecordParts| {
         let is_old_tombstone = value.is_none() && *offset < goal.tombstones.get();
         !is_old_tombstone && last.get(key).is_none_or(|last| last <= offset)
     };
@@ -178,8 +180,8 @@ fn replicas_that_compact_in_different_steps_have_the_same_files() {
 fn headers(disk: &SimDisk) -> Vec<BatchHeader> {
     let storage = disk.storage();
     let mut headers = Vec::new();
-    let mut take = |dumped: offline::Dumped<'_>| {
-        if let offline::Dumped::Batch { bytes, .. } = dumped {
+    let mut take = |dumped: offline::DumpItem<'_>| {
+        if let offline::DumpItem::Batch { bytes, .. } = dumped {
             headers.push(BatchHeader::parse(&bytes).unwrap());
         }
         ControlFlow::Continue(())
@@ -401,10 +403,11 @@ fn a_fault_at_any_call_leaves_whole_segments() {
             continue;
         }
 
-        for (failure, written) in [(Failure::Io, Written::Half), (Failure::NoSpace, Written::Nothing)] {
+        for (failure, written) in [(Failure::Io, WrittenPart::Half), (Failure::NoSpace, WrittenPart::Nothing)]
+        {
             let replica = Replica::on(clean.fork(), &state);
             let path_contains = path.to_string_lossy().into_owned();
-            let lasting = Lasting::Once;
+            let lasting = Recurrence::Once;
             replica.disk.inject(Fault { operation, path_contains, after, failure, lasting, written });
             for _ in 0..3 {
                 let Some(mut run) = Compaction::new(replica.reader(), goal, Offset(u64::MAX), KEYS_MAX)

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tidelog_engine::embedded;
-use tidelog_engine::log::{AppendError, LogError, ReadError, Visible};
+use tidelog_engine::log::{AppendError, LogError, ReadError, Visibility};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, SimDisk};
 use tidelog_engine::storage::{DirEntry, DirectoryLock, File, FileFacts, OpenMode, Position, Storage};
@@ -59,7 +59,7 @@ fn now(step: &Mutex<Option<Step>>) {
 
 /// A disk that calls hooks at file operations.
 #[derive(Debug)]
-struct Watched {
+struct WatchedDisk {
     disk: Arc<dyn Storage>,
     moments: Arc<Moments>,
 }
@@ -71,7 +71,7 @@ struct WatchedFile {
     moments: Arc<Moments>,
 }
 
-impl Storage for Watched {
+impl Storage for WatchedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let segment = path.extension().is_some_and(|extension| extension == "seg");
         if segment {
@@ -153,9 +153,9 @@ impl File for WatchedFile {
     }
 }
 
-fn watched_storage(disk: &SimDisk) -> (Arc<Watched>, Arc<Moments>) {
+fn watched_storage(disk: &SimDisk) -> (Arc<WatchedDisk>, Arc<Moments>) {
     let moments = Arc::new(Moments::default());
-    (Arc::new(Watched { disk: disk.storage(), moments: Arc::clone(&moments) }), moments)
+    (Arc::new(WatchedDisk { disk: disk.storage(), moments: Arc::clone(&moments) }), moments)
 }
 
 fn watched(disk: &SimDisk) -> (Arc<Engine>, Arc<Moments>) {
@@ -410,7 +410,7 @@ fn a_callback_may_append_to_sync_and_trim_the_log_it_waited_for() {
     };
 
     let reader = log.reader();
-    let early = reader.seeing(Visible::Appended);
+    let early = reader.seeing(Visibility::Appended);
     let end = || early.end();
     let calls: [&dyn Fn(); 4] = [
         &|| {

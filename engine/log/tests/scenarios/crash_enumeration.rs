@@ -23,7 +23,7 @@ const CHECKPOINT_EVERY: u64 = 7;
 
 /// The durable state reported to the workload.
 #[derive(Clone, Copy, Debug, Default)]
-struct Promised {
+struct DurableState {
     boot_epoch: BootEpoch,
     checkpoint: u64,
 }
@@ -31,7 +31,7 @@ struct Promised {
 /// Opens and recovers the log, applies the missing entries up to `last`, and writes checkpoints
 /// regularly. Returns `None` once the machine has stopped. Any failure on a running machine fails
 /// the test.
-fn live(disk: &SimDisk, promised: &mut Promised, last: u64) -> Option<()> {
+fn live(disk: &SimDisk, promised: &mut DurableState, last: u64) -> Option<()> {
     let going = |failed: &dyn std::fmt::Display| assert!(disk.is_stopped(), "{failed}");
     let engine = Engine::open(disk.storage(), data(), options()).inspect_err(|e| going(e)).ok()?;
     let boot_epoch = engine.identity().boot_epoch;
@@ -63,10 +63,10 @@ fn live(disk: &SimDisk, promised: &mut Promised, last: u64) -> Option<()> {
 }
 
 /// A disk on which the workload was stopped after `changes`, and the durable state reported to it.
-fn stopped_after(clean: &SimDisk, changes: u64) -> Option<(SimDisk, Promised)> {
+fn stopped_after(clean: &SimDisk, changes: u64) -> Option<(SimDisk, DurableState)> {
     let disk = clean.fork();
     disk.stop_at(clean.changes() + changes);
-    let mut promised = Promised::default();
+    let mut promised = DurableState::default();
     live(&disk, &mut promised, LAST).is_none().then_some((disk, promised))
 }
 
@@ -81,7 +81,7 @@ fn crashes(point: u64) -> [Crash; 8] {
 fn a_crash_at_any_point_leaves_what_was_promised_and_ends_in_the_same_bytes() {
     let clean = formatted(1);
     let undisturbed = clean.fork();
-    live(&undisturbed, &mut Promised::default(), LAST).unwrap();
+    live(&undisturbed, &mut DurableState::default(), LAST).unwrap();
 
     let expected = log_files(&undisturbed);
     let mut images = BTreeSet::new();
@@ -222,7 +222,7 @@ fn opening_or_formatting_that_is_cut_short_anywhere_can_be_repeated() {
 #[test]
 fn a_directory_with_logs_and_no_identity_is_not_formatted() {
     let disk = formatted(1);
-    live(&disk, &mut Promised::default(), 1).unwrap();
+    live(&disk, &mut DurableState::default(), 1).unwrap();
     for copy in ["a", "b"] {
         disk.storage().remove(&data().join("identity").join(copy)).unwrap();
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use tidelog_engine::directory::{NewIdentity, OpenError, Options};
 use tidelog_engine::log::SyncError;
 use tidelog_engine::replica::Engine;
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position, replace_file};
 use tidelog_wire::ids::{ClusterId, Generation, Incarnation, LogId, NodeId, Offset, Partition};
 
@@ -76,7 +76,7 @@ fn a_foreign_file_on_another_disk_is_quarantined_and_does_not_block_a_log() {
     let (disk, state) = on_its_own_disk();
     replace_file(&disk, &foreign, b"of a person").unwrap();
     disk.inject(Fault {
-        lasting: Lasting::Always,
+        lasting: Recurrence::Always,
         ..Fault::next(Operation::Write, Failure::NoSpace).on_path(".piece")
     });
 

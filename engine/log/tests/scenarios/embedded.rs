@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidelog_engine::embedded::EmbeddedError;
-use tidelog_engine::log::recovery::table::{RecoveryAction, Seen};
-use tidelog_engine::log::{AppendError, ReadError, Visible};
+use tidelog_engine::log::recovery::table::{Observation, RecoveryAction};
+use tidelog_engine::log::{AppendError, ReadError, Visibility};
 use tidelog_engine::replica::LogConfig;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation};
 use tidelog_engine::storage::{OpenMode, Position, Storage};
@@ -28,7 +28,7 @@ fn crash_before_sync_loses_only_the_unsynced_batch() {
     log.append_durable(&batch(1, 1, 10), NOW).unwrap();
     let lost = log.append(&batch(2, 1, 10), NOW).unwrap();
     assert_eq!(log.reader().end(), Offset(1), "readers see only durable records");
-    assert_eq!(log.reader().seeing(Visible::Appended).end(), Offset(2));
+    assert_eq!(log.reader().seeing(Visibility::Appended).end(), Offset(2));
 
     disk.crash(Crash::LoseUnsynced);
     let (log, recovery) = shared(&disk);
@@ -92,7 +92,7 @@ fn damage_below_the_synced_mark_is_corruption() {
         recovery
             .findings
             .iter()
-            .any(|one| one.seen == Seen::Broken && one.verdict == RecoveryAction::Corrupt)
+            .any(|one| one.seen == Observation::Broken && one.verdict == RecoveryAction::Corrupt)
     );
     assert!(
         matches!(log.reader().read(Offset(0), 10), Err(ReadError::Damaged { range, .. }) if range == (Offset(0)..Offset(2)))
@@ -200,12 +200,12 @@ fn each_reader_is_woken_by_what_it_sees_itself() {
     };
 
     let counts = || [0, 1].map(|number: usize| woken[number].load(Ordering::SeqCst));
-    let _durable = wait(0, Visible::Durable, 0);
-    let _early = wait(1, Visible::Appended, 0);
+    let _durable = wait(0, Visibility::Durable, 0);
+    let _early = wait(1, Visibility::Appended, 0);
     log.append(&batch(1, 1, 10), NOW).unwrap();
     assert_eq!(counts(), [0, 1], "by the append");
 
-    let _early = wait(1, Visible::Appended, 0);
+    let _early = wait(1, Visibility::Appended, 0);
     assert_eq!(counts(), [0, 2], "already visible to this reader");
     log.sync().unwrap();
     assert_eq!(counts(), [1, 2], "by the sync");
@@ -312,14 +312,14 @@ fn damage_shown_only_by_a_quarantined_file_is_remembered() {
 
     disk.open(&last, OpenMode::ReadWrite).unwrap().truncate(100).unwrap();
     let (log, recovery) = shared(&disk);
-    let end = log.reader().seeing(Visible::Appended).end();
+    let end = log.reader().seeing(Visibility::Appended).end();
     let damage = recovery.damage;
     assert!(end > Offset(0) && damage == [Offset(0)..end], "{end} {damage:?}");
 
     drop(log);
     disk.crash(Crash::ProcessOnly);
     let (log, recovery) = shared(&disk);
-    assert_eq!((log.reader().seeing(Visible::Appended).end(), recovery.damage), (end, damage));
+    assert_eq!((log.reader().seeing(Visibility::Appended).end(), recovery.damage), (end, damage));
 }
 
 /// Regression: at every hole in the last segment, all data after it was searched and verified

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tidelog_engine::embedded::EmbeddedError;
-use tidelog_engine::log::recovery::table::Seen;
+use tidelog_engine::log::recovery::table::Observation;
 use tidelog_engine::log::{AppendError, LogError, LogReader, LogRecovery, LogWriter, ReadError};
 use tidelog_engine::replica::{Engine, LogState};
 use tidelog_engine::segment;
@@ -155,7 +155,7 @@ fn a_file_of_an_earlier_generation_is_quarantined() {
     {
         let disk = disk.fork();
         let (next, recovery) = embedded_engine(&disk).open_log(NEXT_GENERATION, CONFIG).unwrap();
-        assert_eq!(seen(&recovery), [Seen::Replaced]);
+        assert_eq!(seen(&recovery), [Observation::Replaced]);
         assert_eq!(recovery.read_only, Some(dir.join(segment::file_name(Offset(0)))));
         let refused = next.append(&batch(1, 1, 1), TimestampMs(1));
         assert!(matches!(refused, Err(EmbeddedError::Append(AppendError::Fenced { .. }))));
@@ -163,7 +163,7 @@ fn a_file_of_an_earlier_generation_is_quarantined() {
     }
 
     let (next, recovery) = engine(&disk).open_log(NEXT_GENERATION, CONFIG, None).unwrap();
-    assert_eq!((seen(&recovery), next.replay_pending()), (vec![Seen::Misplaced], 0));
+    assert_eq!((seen(&recovery), next.replay_pending()), (vec![Observation::Misplaced], 0));
     assert_eq!((next.reader().start(), next.reader().end()), (Offset(0), Offset(0)));
     assert!(disk.files().iter().all(|path| !path.starts_with(&dir)));
     assert!(disk.files().iter().any(|path| path.starts_with(data().join("quarantine"))));
@@ -189,7 +189,7 @@ fn frames_of_an_earlier_generation_are_cut() {
 
     let second = engine(&disk);
     let (next, recovery) = second.open_log(NEXT_GENERATION, CONFIG, Some(&state)).unwrap();
-    assert_eq!(recovery.findings.iter().map(|one| one.seen).collect::<Vec<_>>(), [Seen::Broken]);
+    assert_eq!(recovery.findings.iter().map(|one| one.seen).collect::<Vec<_>>(), [Observation::Broken]);
     assert_eq!(next.replay_pending(), 0);
     assert_eq!(read_all(&next.reader(), Offset(0)).unwrap().len(), 3);
     assert_eq!(read_file(&disk, &path), before);

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use tidelog_engine::embedded::BatchLog;
 use tidelog_engine::log::recovery::Mode;
-use tidelog_engine::log::{AppendStamp, Appended, LogReader, LogWriter, ReadError, Visible};
+use tidelog_engine::log::{AppendStamp, AppendedBatch, LogReader, LogWriter, ReadError, Visibility};
 use tidelog_engine::replica::{Engine, LogConfig, LogState};
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_testkit::sized;
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::{Chain, LeaderEpoch, Offset, RaftIndex, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use crate::world::{LOG, embedded_engine, engine, formatted, make_checkpoint};
 
@@ -44,7 +44,7 @@ fn batch_at(times: &[i64], value_bytes: usize, codec: Codec) -> Batch {
     let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
     for (number, time) in times.iter().enumerate() {
         let value = vec![b'a' + u8::try_from(number).unwrap(); value_bytes / times.len()];
-        assert_eq!(builder.push(TimestampMs(*time), None, Some(&value), &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(TimestampMs(*time), None, Some(&value), &[]), Ok(PushOutcome::Taken));
     }
     builder.build(None).unwrap()
 }
@@ -61,7 +61,7 @@ struct World {
     config: LogConfig,
     /// `None` only during a reopening.
     open: Option<Log>,
-    batches: Vec<(Appended, Bytes, Vec<i64>)>,
+    batches: Vec<(AppendedBatch, Bytes, Vec<i64>)>,
     start: u64,
     durable: u64,
     entry: u64,
@@ -172,11 +172,11 @@ impl World {
     }
 
     fn check(&self) {
-        for visible in [Visible::Durable, Visible::Appended] {
+        for visible in [Visibility::Durable, Visibility::Appended] {
             let reader = self.reader().seeing(visible);
             let end = match visible {
-                Visible::Durable => self.durable,
-                Visible::Appended | Visible::Stable => self.end(),
+                Visibility::Durable => self.durable,
+                Visibility::Appended | Visibility::Stable => self.end(),
             };
             assert_eq!((reader.start(), reader.end()), (Offset(self.start), Offset(end)));
             self.check_times(&reader, end);

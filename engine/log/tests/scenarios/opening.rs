@@ -5,10 +5,10 @@ use std::sync::Mutex;
 
 use tidelog_engine::directory::{OpenProgress, Options, Progress};
 use tidelog_engine::embedded::EmbeddedError;
-use tidelog_engine::log::recovery::table::Seen;
+use tidelog_engine::log::recovery::table::Observation;
 use tidelog_engine::log::{AppendError, LogError, ReadError, SyncError};
 use tidelog_engine::replica::{Engine, LogState, LogToOpen};
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
 
@@ -35,7 +35,7 @@ fn bases(disk: &SimDisk) -> Vec<u64> {
 fn refuse_sealed(disk: &SimDisk, bases: &[u64]) {
     for base in bases {
         let fault = Fault::next(Operation::Open, Failure::Io).on_path(&format!("/{base:020}.seg"));
-        disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        disk.inject(Fault { lasting: Recurrence::Always, ..fault });
     }
 }
 
@@ -137,7 +137,7 @@ fn a_segment_of_another_history_is_not_served() {
     let (writer, _) = open(&engine, Some(&state));
     writer.reader().inspect_all().unwrap();
     assert_eq!(writer.damage(), [Offset(base)..Offset(next)]);
-    assert!(found_late(&engine).findings.iter().all(|one| one.seen == Seen::OtherHistory));
+    assert!(found_late(&engine).findings.iter().all(|one| one.seen == Observation::OtherHistory));
 }
 
 /// A segment that disappears after the log was opened affects only its range. A trimmed one has no
@@ -165,9 +165,9 @@ fn log(number: u32) -> LogId {
 }
 
 #[derive(Debug, Default)]
-struct Told(Mutex<Vec<OpenProgress>>);
+struct ProgressLog(Mutex<Vec<OpenProgress>>);
 
-impl Progress for Told {
+impl Progress for ProgressLog {
     fn opening(&self, at: OpenProgress) {
         self.0.lock().unwrap().push(at);
     }
@@ -189,7 +189,7 @@ fn logs_open_several_at_once_and_are_told_of() {
 
     drop(first);
     for open_threads in [1, 4] {
-        let told = std::sync::Arc::new(Told::default());
+        let told = std::sync::Arc::new(ProgressLog::default());
         let disk = disk.fork();
         disk.crash(Crash::ProcessOnly);
 
@@ -228,7 +228,7 @@ fn without_a_handle_an_append_is_refused_and_done_when_there_is_one() {
     let engine = engine(&disk);
     let (mut writer, _) = open(&engine, Some(&state));
     let none_left = Fault::next(Operation::Open, Failure::NoHandles).on_path(".seg");
-    disk.inject(Fault { lasting: Lasting::Always, ..none_left });
+    disk.inject(Fault { lasting: Recurrence::Always, ..none_left });
 
     let (batch, stamp) = entry(61);
     for _ in 0..2 {
@@ -239,7 +239,7 @@ fn without_a_handle_an_append_is_refused_and_done_when_there_is_one() {
     disk.clear_faults();
     // The same when the next segment is created.
     let none_left = Fault::next(Operation::Create, Failure::NoHandles).on_path(".seg");
-    disk.inject(Fault { lasting: Lasting::Always, ..none_left });
+    disk.inject(Fault { lasting: Recurrence::Always, ..none_left });
 
     let mut refused = 0;
     for index in 61..=120 {
@@ -261,7 +261,7 @@ fn without_a_handle_an_append_is_refused_and_done_when_there_is_one() {
 fn without_a_handle_a_sync_of_the_directory_is_put_off_and_fences_nothing() {
     let none_left = || {
         let fault = Fault::next(Operation::SyncDir, Failure::NoHandles).on_path("logs/7/3");
-        Fault { lasting: Lasting::Always, ..fault }
+        Fault { lasting: Recurrence::Always, ..fault }
     };
     let (disk, _engine, mut writer) = replica_with(1, 1..=3);
     disk.inject(none_left());

@@ -60,7 +60,7 @@ fn embedded_workload(disk: &SimDisk, rng: &mut Rng) -> (u64, u64, Vec<u64>) {
         if let Ok(end) = done {
             durable = end.unwrap_or(durable);
             if u64::try_from(sent.len()).unwrap()
-                < log.reader().seeing(tidelog_engine::log::Visible::Appended).end().get()
+                < log.reader().seeing(tidelog_engine::log::Visibility::Appended).end().get()
             {
                 sent.extend((0..records).map(|_| number));
             }

@@ -40,9 +40,9 @@ fn timed(disk: &SimDisk) -> Arc<Engine> {
 
 /// A clock that is set by the test.
 #[derive(Debug, Default)]
-struct Stands(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Stands {
+impl Clock for ManualClock {
     fn now(&self) -> Duration {
         Duration::from_micros(1_000 * self.0.load(Ordering::Relaxed))
     }
@@ -61,7 +61,7 @@ fn a_quarantined_file_has_the_current_date_not_that_of_the_start() {
     let (disk, state) = crashed(3, 8);
     disk.flip_bit(&segment_path(0), Position(state.active_position.get() + 400), 1).unwrap();
 
-    let clock = Arc::new(Stands::default());
+    let clock = Arc::new(ManualClock::default());
     let lent: Arc<dyn Clock> = clock.clone();
     let options = Options { clock: Some(lent), ..options() };
     let engine = Engine::open(disk.storage(), data(), options).unwrap();

@@ -1,4 +1,4 @@
-use tidelog_engine::log::recovery::table::{RecoveryAction, Seen};
+use tidelog_engine::log::recovery::table::{Observation, RecoveryAction};
 use tidelog_engine::log::{Limit, LogError, OldSegments, ReadError};
 use tidelog_engine::replica::{LogState, ProducerStamp, SequenceCheck};
 use tidelog_engine::segment::parse_file_name;
@@ -7,7 +7,7 @@ use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_testkit::sized;
 use tidelog_wire::batch::{Codec, ProducerStamp as Claim};
 use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use crate::world::{
     CONFIG, Content, LOG, append, batch, engine, entry, formatted, found_late, log_files, make_checkpoint,
@@ -123,7 +123,7 @@ fn broken_bytes_above_the_checkpoint_are_cut_with_a_copy() {
         recovery
             .findings
             .iter()
-            .any(|one| one.seen == Seen::Broken && one.verdict == RecoveryAction::TornTail)
+            .any(|one| one.seen == Observation::Broken && one.verdict == RecoveryAction::TornTail)
     );
     append(&mut writer, 4..=8);
     assert_eq!(log_files(&disk), undisturbed(8));
@@ -185,7 +185,7 @@ fn a_missing_footer_below_the_checkpoint_is_sealed_again() {
         recovery
             .findings
             .iter()
-            .any(|one| one.seen == Seen::NoFooter && one.verdict == RecoveryAction::SealAgain)
+            .any(|one| one.seen == Observation::NoFooter && one.verdict == RecoveryAction::SealAgain)
     );
     assert_eq!(recovery.damage, []);
     assert_eq!(log_files(&disk), before);
@@ -362,8 +362,8 @@ fn a_broken_header_above_the_checkpoint_is_cut_with_all_behind_it() {
     let engine = engine(&disk);
     let (mut writer, recovery) = open(&engine, Some(&state));
     let seen = |seen| recovery.findings.iter().filter(|one| one.seen == seen).count();
-    assert_eq!(seen(Seen::BrokenHeader), 1);
-    assert!(seen(Seen::BeyondCut) > 1);
+    assert_eq!(seen(Observation::BrokenHeader), 1);
+    assert!(seen(Observation::BeyondCut) > 1);
     assert_eq!(log_files(&disk).len(), 1);
     append(&mut writer, 4..=60);
     assert_eq!(log_files(&disk), undisturbed(60));
@@ -395,7 +395,7 @@ fn what_a_lost_checkpoint_said_of_a_log_its_files_say_too() {
     for at in [1, 7, 30, 60] {
         let (disk, before, mut writer) = replica_with(1, 1..at);
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-        assert_eq!(builder.push(TimestampMs(0), None, Some(b"once"), &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(TimestampMs(0), None, Some(b"once"), &[]), Ok(PushOutcome::Taken));
 
         let once = builder.build(Some(Claim { id: ProducerId(9), epoch: 0, first_sequence: 4 })).unwrap();
         let appended = writer.append(&once, entry(at).1).unwrap();

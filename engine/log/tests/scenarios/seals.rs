@@ -8,7 +8,7 @@ use std::path::Path;
 
 use proptest::prelude::*;
 use tidelog_engine::replica::{LogConfig, LogState};
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_testkit::sized;
 use tidelog_wire::batch::Batch;
@@ -223,7 +223,7 @@ fn a_segment_that_fills_up_while_its_disk_refuses_it_is_sealed_when_it_can_be_re
     let refuse = |disk: &SimDisk| {
         let name = segment_path(0).to_string_lossy().into_owned();
         let fault = Fault::next(Operation::Read, Failure::Io).on_path(&name);
-        disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        disk.inject(Fault { lasting: Recurrence::Always, ..fault });
     };
     a_segment_that_fills_up_over(refuse, SimDisk::clear_faults);
 }
@@ -257,7 +257,7 @@ fn a_segment_that_was_left_without_a_footer_is_sealed_when_a_snapshot_wants_it()
     let (mut writer, _) = open(&engine, Some(&state));
     let name = segment_path(0).to_string_lossy().into_owned();
     let fault = Fault::next(Operation::Read, Failure::Io).on_path(&name);
-    disk.inject(Fault { lasting: Lasting::Always, ..fault });
+    disk.inject(Fault { lasting: Recurrence::Always, ..fault });
     append(&mut writer, 4..=40);
 
     let state = make_checkpoint(&engine, 40, &writer);

@@ -10,7 +10,7 @@ use std::thread;
 
 use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::embedded::{BatchLog, Engine, LogConfig};
-use tidelog_engine::log::{Appended, LogReader, ReadError};
+use tidelog_engine::log::{AppendedBatch, LogReader, ReadError};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::batch::{Batch, BatchLimits};
@@ -79,11 +79,11 @@ fn trim_behind(log: &BatchLog, enough: u64) {
 /// Compares the chain at the ends of batches with the values returned to the appenders.
 fn check_chains(
     reader: &LogReader,
-    sent: &Mutex<BTreeMap<Offset, (Appended, bytes::Bytes)>>,
+    sent: &Mutex<BTreeMap<Offset, (AppendedBatch, bytes::Bytes)>>,
     done: &AtomicBool,
 ) {
     while !done.load(Ordering::SeqCst) {
-        let some: Vec<Appended> =
+        let some: Vec<AppendedBatch> =
             sent.lock().unwrap().values().rev().step_by(7).map(|(one, _)| *one).collect();
         for appended in some {
             match reader.chain_at(appended.last_offset.plus(1)) {
@@ -130,7 +130,7 @@ fn make_and_remove(engine: &Arc<Engine>, done: &AtomicBool) {
     }
 }
 
-fn append_all(log: &BatchLog, writer: u64, sent: &Mutex<BTreeMap<Offset, (Appended, bytes::Bytes)>>) {
+fn append_all(log: &BatchLog, writer: u64, sent: &Mutex<BTreeMap<Offset, (AppendedBatch, bytes::Bytes)>>) {
     for number in 0..BATCHES {
         let batch = batch(writer * 1_000 + number, 1, 30 + usize::try_from(number % 5).unwrap() * 40);
         let appended = log.append_durable(&batch, NOW).unwrap();

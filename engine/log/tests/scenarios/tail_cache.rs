@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tidelog_engine::directory::Options;
-use tidelog_engine::log::{LogReader, LogWriter, Visible};
+use tidelog_engine::log::{LogReader, LogWriter, Visibility};
 use tidelog_engine::replica::{Engine, LogConfig};
 use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::SimDisk;
@@ -39,7 +39,7 @@ fn a_follower_needs_the_disk_only_for_the_rest_of_a_sealed_segment() {
     let mut rounds_with_disk = BTreeSet::new();
     for round in 0..50 {
         append(&mut writer, 5 * round + 1..=5 * round + 5);
-        let durable = reader.seeing(Visible::Durable).read_cached(next, ALL);
+        let durable = reader.seeing(Visibility::Durable).read_cached(next, ALL);
         assert!(durable.is_none_or(|read| read.batches.is_empty()), "nothing is synced");
 
         let max_bytes = if round % 2 == 0 { 1 } else { ALL };
@@ -62,7 +62,7 @@ fn a_cached_read_stops_at_the_end_that_its_reader_may_see() {
     writer.sync_target().run().unwrap();
     append(&mut writer, 3..=4);
 
-    let durable = reader.seeing(Visible::Durable);
+    let durable = reader.seeing(Visibility::Durable);
     assert!(durable.end() < reader.end());
     assert_eq!(durable.read_cached(Offset::ZERO, ALL).unwrap().next, durable.end());
 }

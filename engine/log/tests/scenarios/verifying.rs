@@ -4,7 +4,7 @@
 use tidelog_engine::log::{BadRange, LogReader};
 use tidelog_engine::replica::LogConfig;
 use tidelog_engine::storage::Position;
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_wire::ids::Offset;
 
 use crate::world::{
@@ -22,7 +22,7 @@ fn verify(reader: &LogReader, bytes_max: u64) -> (Vec<BadRange>, usize) {
         assert!(piece.next > next, "it must make progress after {next}");
         bad.extend(piece.bad);
         next = piece.next;
-        pieces = pieces + 1;
+        pieces += 1;
     }
     (bad, pieces)
 }
@@ -177,7 +177,7 @@ fn a_scrub_reads_the_disk_and_not_the_page_cache() {
         let disk = formatted(7);
         if let Some(lost) = lost {
             let fault = Fault::next(Operation::Write, Failure::Lost).on_path(&format!("/{lost:020}.seg"));
-            disk.inject(Fault { lasting: Lasting::Always, ..fault });
+            disk.inject(Fault { lasting: Recurrence::Always, ..fault });
         }
 
         let engine = engine(&disk);

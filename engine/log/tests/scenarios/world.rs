@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::embedded::{self, BatchLog};
-use tidelog_engine::log::{AppendStamp, Appended, LogError, LogReader, LogRecovery, LogWriter, ReadError};
+use tidelog_engine::log::{
+    AppendStamp, AppendedBatch, LogError, LogReader, LogRecovery, LogWriter, ReadError,
+};
 use tidelog_engine::replica::{
     Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, LogState, Members, ProducerTable, SegmentFile,
     verify_file,
@@ -18,7 +20,7 @@ use tidelog_wire::ids::{
     ClusterId, Generation, GroupId, Incarnation, LeaderEpoch, LogId, NodeId, Offset, Partition, RaftIndex,
     Term, TimestampMs,
 };
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 pub(crate) const LOG: LogId = LogId { generation: Generation(7), partition: Partition(3) };
 pub(crate) const GROUP: GroupId = GroupId(1);
@@ -54,7 +56,7 @@ pub(crate) fn batch(number: u64, count: u32, value_bytes: usize) -> Batch {
         let mut value = format!("{number}.{record}.").into_bytes();
         value.resize(value_bytes.max(value.len()), b'x');
         let time = TimestampMs(i64::try_from(1_000 * number).unwrap());
-        assert_eq!(builder.push(time, None, Some(&value), &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(time, None, Some(&value), &[]), Ok(PushOutcome::Taken));
     }
     builder.build(None).unwrap()
 }
@@ -70,7 +72,7 @@ pub(crate) fn entry(index: u64) -> (Batch, AppendStamp) {
     (batch(index, 2, 100), stamp)
 }
 
-pub(crate) fn append(writer: &mut LogWriter, indexes: impl IntoIterator<Item = u64>) -> Vec<Appended> {
+pub(crate) fn append(writer: &mut LogWriter, indexes: impl IntoIterator<Item = u64>) -> Vec<AppendedBatch> {
     indexes
         .into_iter()
         .map(|index| {
@@ -120,7 +122,7 @@ pub(crate) fn checkpoint(index: u64, writer: &LogWriter) -> Checkpoint {
             state: writer.state(),
             producers: ProducerTable::new(),
             damage: writer.damage(),
-            compacted: tidelog_engine::log::compaction::Compacted::default(),
+            compacted: tidelog_engine::log::compaction::CompactionProgress::default(),
             closed: false,
         }],
         state: bytes::Bytes::new(),

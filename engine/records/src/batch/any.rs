@@ -1,4 +1,7 @@
-//! A batch as a log may contain it, also one that a Kafka broker wrote or compacted.
+//! A batch as a reader may find it in a log.
+//!
+//! A log that a Kafka broker wrote or compacted has batches that no producer may send: with gaps between the
+//! offsets, without records, or with the end of a transaction. [`AnyBatch`] accepts them too.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 

@@ -1,5 +1,7 @@
-//! The two rule sets for the header of a batch: for batches that producers send, and for batches
-//! that a reader finds in a log.
+//! The rules for the header of a batch.
+//!
+//! A node must be strict with the batches that producers send. But a reader must accept every batch that a
+//! Kafka log may contain. So there are two sets of rules. The table shows what each set allows:
 //!
 //! | header field        | from a producer                       | in a log                                    |
 //! |---------------------|---------------------------------------|---------------------------------------------|
@@ -8,9 +10,11 @@
 //! | `last_offset_delta` | `record_count - 1`                    | at least `record_count - 1`                 |
 //! | producer            | none, or id, epoch and sequence >= 0  | any                                         |
 //!
-//! A Kafka broker writes all these exceptions itself. It ends a transaction with a control batch,
-//! which has a producer id but no sequence. Compaction removes records from a batch, sometimes all,
-//! and keeps the offsets of the others.
+//! A producer in a transaction also sets the attribute "transactional", and must have an id.
+//!
+//! A Kafka broker itself writes the batches that only the right column allows. It ends a transaction with a
+//! control batch, which has a producer id but no sequence. Compaction removes records from a batch, sometimes
+//! all, and keeps the offsets of the others.
 
 use super::{BatchError, BatchHeader, CODEC_MASK, Codec, ENCRYPTION_BYTES, LOG_APPEND_TIME, ProducerStamp};
 use crate::ids::ProducerId;

@@ -1,11 +1,14 @@
 //! A batch as a log stores it: plain or encrypted.
 //!
+//! Replication, verification and repair must work on encrypted batches without a key. So encryption leaves
+//! the header of the batch readable:
+//!
 //! ```text
 //! header (61, attribute bit 15 set) | key id (8) | salt (24) | encrypted: original CRC (4), body | tag (16)
 //! ```
 //!
-//! Length and CRC in the header describe the stored bytes, so that checks and repairs need no key. This module
-//! only arranges the bytes. Its caller has the cipher.
+//! Length and CRC in the header describe the stored bytes, so that checks and repairs need no key. This
+//! module only arranges the bytes. Its caller has the cipher.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 

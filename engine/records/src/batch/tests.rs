@@ -111,8 +111,8 @@ fn a_reader_accepts_a_batch_without_records_and_a_node_does_not() {
 #[test]
 fn a_reader_refuses_what_no_log_contains() {
     type Change = fn(&mut Vec<u8>);
-    type Expected = fn(&BatchError) -> bool;
-    let cases: [(Change, Expected); 5] = [
+    type ErrorTest = fn(&BatchError) -> bool;
+    let cases: [(Change, ErrorTest); 5] = [
         (|b| b[22] = 0x80, |e| matches!(e, BatchError::Attributes { bits: 0x80 })),
         (|b| b[22] = 7, |e| matches!(e, BatchError::Codec { number: 7 })),
         (|b| b[57] = 0xff, |e| matches!(e, BatchError::Count { .. })),
@@ -158,8 +158,8 @@ fn every_truncation_and_every_extra_byte_is_detected() {
 #[test]
 fn each_rule_has_its_own_error() {
     type Change = fn(&mut Vec<u8>);
-    type Expected = fn(&BatchError) -> bool;
-    let cases: [(Change, Expected); 11] = [
+    type ErrorTest = fn(&BatchError) -> bool;
+    let cases: [(Change, ErrorTest); 11] = [
         (
             |b| b[8..12].copy_from_slice(&48_i32.to_be_bytes()),
             |e| matches!(e, BatchError::Length { length: 48 }),

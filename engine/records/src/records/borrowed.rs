@@ -1,4 +1,7 @@
-//! Records that borrow the bytes of their batch, for a node that examines many and keeps few.
+//! Records that borrow the bytes of their batch.
+//!
+//! A node that searches or filters a log examines many records and keeps few. A borrowed record needs no
+//! allocation.
 
 use super::verify::take_sized;
 use super::{Records, RecordsError, varint};

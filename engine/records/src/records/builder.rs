@@ -1,4 +1,7 @@
-//! Builds a record batch within size limits.
+//! Builds a record batch from single records.
+//!
+//! A node refuses a batch that is too large. So the builder has limits for bytes and records, and tells its
+//! caller when the next record needs a new batch.
 
 use bytes::{BufMut, BytesMut};
 
@@ -55,7 +58,7 @@ impl BuilderLimits {
 /// Result of [`BatchBuilder::push`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Pushed {
+pub enum PushOutcome {
     /// The record is in the batch.
     Taken,
     /// The batch has no space left for it. Add the record to the next batch.
@@ -100,15 +103,15 @@ impl BatchBuilder {
         key: Option<&[u8]>,
         value: Option<&[u8]>,
         headers: &[(&[u8], Option<&[u8]>)],
-    ) -> Result<Pushed, BuildError> {
+    ) -> Result<PushOutcome, BuildError> {
         self.limits.check(key, value, headers)?;
         let first = if self.is_empty() { time.get() } else { self.base_timestamp };
         // The timestamps are too far apart for one batch.
-        let Some(time_delta) = time.get().checked_sub(first) else { return Ok(Pushed::Full) };
+        let Some(time_delta) = time.get().checked_sub(first) else { return Ok(PushOutcome::Full) };
         let (fields, whole) = record_len(time_delta, self.count, key, value, headers);
         let max = if self.is_empty() { self.limits.lone_bytes_max } else { self.limits.batch_bytes_max };
         if self.bytes() + whole > max || self.count() >= self.limits.records_max {
-            return Ok(Pushed::Full);
+            return Ok(PushOutcome::Full);
         }
         if self.is_empty() {
             // Many batches have one record. It then needs one allocation instead of three.
@@ -131,7 +134,7 @@ impl BatchBuilder {
         self.max_timestamp = if self.is_empty() { time.get() } else { self.max_timestamp.max(time.get()) };
         self.base_timestamp = first;
         self.count += 1;
-        Ok(Pushed::Taken)
+        Ok(PushOutcome::Taken)
     }
 
     /// Number of records.

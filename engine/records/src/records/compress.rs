@@ -1,8 +1,10 @@
-//! Compression and decompression. Each codec is a cargo feature. The output never exceeds the limit,
-//! whatever size the input declares.
+//! Compresses and decompresses the body of a batch.
 //!
-//! If the feature of a codec is off, its functions fail with `CodecMissing`. The batch stays
-//! unchanged, and only its records cannot be read.
+//! A small hostile body can expand to gigabytes. So the output never exceeds the limit, whatever size the
+//! input declares.
+//!
+//! Each codec is a cargo feature. If the feature of a codec is off, its functions fail with `CodecMissing`.
+//! The batch stays unchanged, and only its records cannot be read.
 
 use bytes::Bytes;
 

@@ -1,8 +1,12 @@
-//! Kafka's protocol has no field for the condition of an append. So a Kafka client puts it into a header of a record.
+//! Reads the condition of a conditional append from the headers of records.
 //!
-//! The header names the offset that its record must get. A client chooses the batches by itself, so a batch may have several
-//! such headers. They all must demand the same end of the log. For example, the offsets 7 and 8 in the first two records both
-//! demand the end 7.
+//! A conditional append is stored only if the log ends at an expected offset. Kafka's protocol has no field
+//! for that offset. So a Kafka client puts a header on a record, which names the offset that this record must
+//! get.
+//!
+//! A client library forms the batches by itself, so a batch may have several such headers. They all must
+//! demand the same end of the log. For example, the offsets 7 and 8 in the first two records both demand the
+//! end 7.
 //!
 //! Not here: whether a channel tests these headers (`tidelog-broker`).
 
@@ -63,7 +67,7 @@ mod tests {
     use super::*;
     use crate::batch::Codec;
     use crate::ids::TimestampMs;
-    use crate::records::{BatchBuilder, BuilderLimits, Pushed, verify};
+    use crate::records::{BatchBuilder, BuilderLimits, PushOutcome, verify};
 
     /// The condition of a batch whose records have these values in the header.
     fn condition_of(records: &[&[Option<&str>]]) -> Option<HeaderCondition> {
@@ -71,7 +75,7 @@ mod tests {
         for values in records {
             let mut headers = vec![(b"other".as_slice(), Some(b"1".as_slice()))];
             headers.extend(values.iter().map(|value| (EXPECTED_OFFSET.as_bytes(), value.map(str::as_bytes))));
-            assert_eq!(builder.push(TimestampMs(0), None, None, &headers), Ok(Pushed::Taken));
+            assert_eq!(builder.push(TimestampMs(0), None, None, &headers), Ok(PushOutcome::Taken));
         }
         verify(builder.build(None).unwrap(), usize::MAX).unwrap().condition
     }

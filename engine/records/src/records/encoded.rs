@@ -1,7 +1,9 @@
-//! Records as their bytes, for a node that sends single records of a batch.
+//! Reads records as their encoded bytes, and builds a batch from some of them.
 //!
-//! [`EncodedRecords`] reads only what a work queue needs, and allocates nothing for a record. [`with_records`] puts
-//! some of them behind the header of their batch again, as compaction does, but without compression.
+//! A work queue sends single records of a batch to its workers, and should not decode and encode them for
+//! that. [`EncodedRecords`] reads only the fields that a work queue needs, and allocates nothing for a
+//! record. [`with_records`] puts some of the records behind the header of their batch again, as compaction
+//! does, but without compression.
 
 use bytes::Bytes;
 
@@ -52,7 +54,7 @@ impl EncodedRecords {
             let mut after = rest;
             let Some(Some(_)) = take_sized(&mut after) else { break };
             rest = after;
-            records.next = records.next + 1;
+            records.next += 1;
         }
 
         records.body = records.body.slice(records.body.len() - rest.len()..);
@@ -92,7 +94,7 @@ impl Iterator for EncodedRecords {
         Some(match read {
             Ok((delta, offset, key_hash, deliver_at)) => {
                 records.delta_before = delta;
-                records.next = records.next + 1;
+                records.next += 1;
                 Ok(EncodedRecord {
                     offset: Offset(offset),
                     key_hash,
@@ -119,7 +121,7 @@ mod tests {
     use super::*;
     use crate::batch::{BatchLimits, Codec};
     use crate::ids::LeaderEpoch;
-    use crate::records::{BatchBuilder, BuilderLimits, DELIVER_AT, Pushed, retain};
+    use crate::records::{BatchBuilder, BuilderLimits, DELIVER_AT, PushOutcome, retain};
 
     fn batch(codec: Codec) -> AnyBatch {
         let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
@@ -127,7 +129,7 @@ mod tests {
             let time = number.to_string();
             let headers = [(DELIVER_AT.as_bytes(), Some(time.as_bytes()))];
             let pushed = builder.push(TimestampMs(number), Some(b"key"), Some(time.as_bytes()), &headers);
-            assert_eq!(pushed.unwrap(), Pushed::Taken);
+            assert_eq!(pushed.unwrap(), PushOutcome::Taken);
         }
 
         let bytes = builder.build(None).unwrap().stamped_bytes(Offset(100), LeaderEpoch(3));

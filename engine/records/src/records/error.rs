@@ -35,8 +35,9 @@ pub enum RecordsError {
     },
     /// The codec cannot decompress the records.
     #[error(
-        "E1512 batch: {codec:?} does not decompress: {reason}. The checksum is correct, so the \
-         producer wrote it this way: skip the batch, and check the producer"
+        "E1512 batch: {} does not decompress: {reason}. The checksum is correct, so the \
+         producer wrote it this way: skip the batch, and check the producer",
+        .codec.name()
     )]
     Decompress { codec: Codec, reason: String },
     /// The codec is not compiled in.
@@ -44,8 +45,9 @@ pub enum RecordsError {
     CodecMissing(#[from] CodecMissing),
     /// The decompressed records exceed the size limit.
     #[error(
-        "E1513 batch: {codec:?} decompresses to more than {max} bytes: skip the batch, or send \
-         smaller batches"
+        "E1513 batch: {} decompresses to more than {max} bytes: skip the batch, or send \
+         smaller batches",
+        .codec.name()
     )]
     TooLarge { codec: Codec, max: usize },
     /// The batch has extra bytes after its last record.
@@ -87,7 +89,7 @@ pub enum BuildError {
     #[error(transparent)]
     CodecMissing(#[from] CodecMissing),
     /// The codec failed to compress the records.
-    #[error("E1519 batch: {codec:?} does not compress: {reason}: use another codec")]
+    #[error("E1519 batch: {} does not compress: {reason}: use another codec", .codec.name())]
     Compress { codec: Codec, reason: String },
     /// The new batch breaks a rule, for example by a negative producer sequence.
     #[error("E1520 batch: the new batch breaks a rule: {0}")]

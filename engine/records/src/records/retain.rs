@@ -1,4 +1,8 @@
 //! Removes single records from a batch, for compaction.
+//!
+//! The remaining records keep their offsets. All replicas of a log must get the same bytes, so the output of
+//! a codec may change only with a new apply version (the version of the rules by which replicas apply
+//! entries).
 
 use bytes::{Bytes, BytesMut};
 
@@ -54,7 +58,7 @@ mod tests {
     use super::*;
     use crate::batch::{BatchLimits, ProducerStamp};
     use crate::ids::{LeaderEpoch, Offset, ProducerId, TimestampMs};
-    use crate::records::{BatchBuilder, BuilderLimits, Pushed};
+    use crate::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
     fn batch(codec: Codec) -> AnyBatch {
         let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
@@ -63,7 +67,7 @@ mod tests {
             let value = format!("value {number} of some length");
             let time = TimestampMs(1_700_000_000_000 + i64::from(number));
             let pushed = builder.push(time, Some(key.as_bytes()), Some(value.as_bytes()), &[(b"h", None)]);
-            assert_eq!(pushed, Ok(Pushed::Taken));
+            assert_eq!(pushed, Ok(PushOutcome::Taken));
         }
 
         let producer = ProducerStamp { id: ProducerId(5), epoch: 1, first_sequence: 70 };

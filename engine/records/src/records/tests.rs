@@ -8,9 +8,9 @@ use crate::batch::{Batch, BatchHeader, BatchLimits, HEADER_BYTES, PREFIX_BYTES, 
 use crate::ids::{LeaderEpoch, ProducerId};
 
 type Headers = Vec<(Vec<u8>, Option<Vec<u8>>)>;
-type Plain = (i64, Option<Vec<u8>>, Option<Vec<u8>>, Headers);
+type PlainRecord = (i64, Option<Vec<u8>>, Option<Vec<u8>>, Headers);
 
-fn plain() -> impl Strategy<Value = Plain> {
+fn plain() -> impl Strategy<Value = PlainRecord> {
     let bytes = || proptest::collection::vec(any::<u8>(), 0..200);
     let headers = proptest::collection::vec((bytes(), proptest::option::of(bytes())), 0..4);
     (0..1_i64 << 45, proptest::option::of(bytes()), proptest::option::of(bytes()), headers)
@@ -20,24 +20,27 @@ fn codec() -> impl Strategy<Value = Codec> {
     proptest::sample::select(Codec::ALL.to_vec())
 }
 
-fn push(builder: &mut BatchBuilder, (time, key, value, headers): &Plain) -> Result<Pushed, BuildError> {
+fn push(
+    builder: &mut BatchBuilder,
+    (time, key, value, headers): &PlainRecord,
+) -> Result<PushOutcome, BuildError> {
     let headers: Vec<_> = headers.iter().map(|(key, value)| (key.as_slice(), value.as_deref())).collect();
     builder.push(TimestampMs(*time), key.as_deref(), value.as_deref(), &headers)
 }
 
-fn build(codec: Codec, records: &[Plain]) -> Batch {
+fn build(codec: Codec, records: &[PlainRecord]) -> Batch {
     let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
     for record in records {
-        assert_eq!(push(&mut builder, record), Ok(Pushed::Taken));
+        assert_eq!(push(&mut builder, record), Ok(PushOutcome::Taken));
     }
     builder.build(Some(ProducerStamp { id: ProducerId(7), epoch: 1, first_sequence: 41 })).unwrap()
 }
 
-fn read(batch: &Batch) -> Result<Vec<Plain>, RecordsError> {
+fn read(batch: &Batch) -> Result<Vec<PlainRecord>, RecordsError> {
     Records::of(batch)?.map(|record| record.map(to_plain)).collect()
 }
 
-fn to_plain(record: Record) -> Plain {
+fn to_plain(record: Record) -> PlainRecord {
     let vec = |bytes: Bytes| bytes.to_vec();
     let headers = record.headers.into_iter().map(|header| (vec(header.key), header.value.map(vec))).collect();
     (record.timestamp.get(), record.key.map(vec), record.value.map(vec), headers)
@@ -68,7 +71,7 @@ fn around(codec: Codec, count: i32, body: &[u8]) -> Batch {
     Batch::parse([&header.encode()[..], body].concat().into(), BatchLimits::CAP).unwrap()
 }
 
-fn golden_records() -> Vec<Plain> {
+fn golden_records() -> Vec<PlainRecord> {
     let text = |text: &str| Some(text.as_bytes().to_vec());
     let long = "the same words again and again, ".repeat(20);
     vec![
@@ -118,13 +121,13 @@ fn a_full_batch_refuses_the_next_record_and_keeps_the_others() {
     let mut builder = BatchBuilder::new(Codec::None, limits);
     let value = |len: usize| (0, None, Some(vec![7; len]), vec![]);
     assert!(matches!(push(&mut builder, &value(140)), Err(BuildError::RecordTooLarge { max: 139, .. })));
-    assert_eq!(push(&mut builder, &value(60)), Ok(Pushed::Taken));
-    assert_eq!(push(&mut builder, &value(90)), Ok(Pushed::Full));
-    assert_eq!(push(&mut builder, &value(1)), Ok(Pushed::Taken));
+    assert_eq!(push(&mut builder, &value(60)), Ok(PushOutcome::Taken));
+    assert_eq!(push(&mut builder, &value(90)), Ok(PushOutcome::Full));
+    assert_eq!(push(&mut builder, &value(1)), Ok(PushOutcome::Taken));
     assert!(!builder.is_full());
-    assert_eq!(push(&mut builder, &value(1)), Ok(Pushed::Taken));
+    assert_eq!(push(&mut builder, &value(1)), Ok(PushOutcome::Taken));
     assert!(builder.is_full());
-    assert_eq!(push(&mut builder, &value(1)), Ok(Pushed::Full), "the limit is three records");
+    assert_eq!(push(&mut builder, &value(1)), Ok(PushOutcome::Full), "the limit is three records");
     assert_eq!(read(&builder.build(None).unwrap()).unwrap().len(), 3);
     assert_eq!(BatchBuilder::new(Codec::None, limits).build(None), Err(BuildError::Empty));
 }
@@ -138,10 +141,10 @@ fn a_record_that_fits_alone_is_never_rejected_after_others() {
         (0..).take_while(|len| limits.check(None, Some(&vec![7; *len]), &[]).is_ok()).last().unwrap();
     for time in [0, 1 << 40, i64::MIN] {
         let mut builder = BatchBuilder::new(Codec::None, limits);
-        assert_eq!(push(&mut builder, &(1, None, Some(vec![1]), vec![])), Ok(Pushed::Taken));
+        assert_eq!(push(&mut builder, &(1, None, Some(vec![1]), vec![])), Ok(PushOutcome::Taken));
         let record = (time, None, Some(vec![7; largest]), vec![]);
-        assert_eq!(push(&mut builder, &record), Ok(Pushed::Full), "time {time}");
-        assert_eq!(push(&mut BatchBuilder::new(Codec::None, limits), &record), Ok(Pushed::Taken));
+        assert_eq!(push(&mut builder, &record), Ok(PushOutcome::Full), "time {time}");
+        assert_eq!(push(&mut BatchBuilder::new(Codec::None, limits), &record), Ok(PushOutcome::Taken));
     }
 }
 
@@ -151,13 +154,17 @@ fn a_record_that_is_larger_than_a_batch_of_several_gets_one_of_its_own() {
     let limits = BuilderLimits { batch_bytes_max: 200, lone_bytes_max: 1000, records_max: 9 };
     let record = |len: usize| (0, None, Some(vec![7; len]), vec![]);
     let mut builder = BatchBuilder::new(Codec::None, limits);
-    assert_eq!(push(&mut builder, &record(1)), Ok(Pushed::Taken));
-    assert_eq!(push(&mut builder, &record(900)), Ok(Pushed::Full), "a large record does not join others");
+    assert_eq!(push(&mut builder, &record(1)), Ok(PushOutcome::Taken));
+    assert_eq!(
+        push(&mut builder, &record(900)),
+        Ok(PushOutcome::Full),
+        "a large record does not join others"
+    );
 
     let mut builder = BatchBuilder::new(Codec::None, limits);
-    assert_eq!(push(&mut builder, &record(900)), Ok(Pushed::Taken));
+    assert_eq!(push(&mut builder, &record(900)), Ok(PushOutcome::Taken));
     assert!(builder.is_full());
-    assert_eq!(push(&mut builder, &record(1)), Ok(Pushed::Full), "no record joins a large one");
+    assert_eq!(push(&mut builder, &record(1)), Ok(PushOutcome::Full), "no record joins a large one");
     assert!(matches!(push(&mut builder, &record(1000)), Err(BuildError::RecordTooLarge { max: 939, .. })));
 }
 
@@ -216,7 +223,7 @@ fn a_malformed_record_is_reported_and_ends_the_iteration() {
 #[test]
 fn verification_decompresses_no_more_than_its_limit() {
     let record = |time| (time, None, Some(vec![0; 4_000]), Headers::new());
-    let records: Vec<Plain> = (0..10).map(record).collect();
+    let records: Vec<PlainRecord> = (0..10).map(record).collect();
     for codec in Codec::ALL {
         let batch = build(codec, &records);
         assert_eq!(verify(&batch, 50_000).unwrap().latest, Some(TimestampMs(9)));

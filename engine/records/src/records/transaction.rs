@@ -1,6 +1,8 @@
-//! The control record that ends a transaction in a log.
+//! The control record, which commits or aborts a transaction in a log (Kafka's KIP-98).
 //!
-//! [`transaction_end`] reads that of any Kafka log. [`ControlRecord`] is the one that tidelog writes.
+//! Consumers need it to know whether the earlier records of the transaction count. [`transaction_end`] reads
+//! the control record of any Kafka log. [`ControlRecord`] is the control record that tidelog writes. It has
+//! further fields, which Kafka's clients ignore.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
@@ -148,7 +150,7 @@ mod tests {
     use super::*;
     use crate::batch::{BatchError, BatchLimits, Codec, ProducerStamp};
     use crate::ids::LeaderEpoch;
-    use crate::records::{BatchBuilder, BuilderLimits, Pushed};
+    use crate::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
     const PRODUCER: ProducerEpoch = ProducerEpoch { id: ProducerId(7), epoch: 3 };
 
@@ -159,7 +161,7 @@ mod tests {
     fn three_records(producer: Option<ProducerEpoch>) -> Batch {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         for _ in 0..3 {
-            assert_eq!(builder.push(TimestampMs(9), None, Some(b"paid"), &[]), Ok(Pushed::Taken));
+            assert_eq!(builder.push(TimestampMs(9), None, Some(b"paid"), &[]), Ok(PushOutcome::Taken));
         }
 
         let stamp = |ProducerEpoch { id, epoch }| ProducerStamp { id, epoch, first_sequence: 0 };

@@ -1,4 +1,7 @@
-//! Zigzag varints: encode small signed numbers in few bytes, low seven bits first.
+//! Zigzag varints, the encoding of the integers inside a record.
+//!
+//! Most lengths and differences in a record are small, and some are negative. Zigzag maps 0, -1, 1, -2 to 0,
+//! 1, 2, 3. The result is written in groups of seven bits, the lowest first, so small numbers need few bytes.
 
 use bytes::{Buf, BufMut, BytesMut};
 

@@ -1,9 +1,9 @@
 //! Verifies that every consumer can read the records of a batch.
 //!
-//! The checksum of a batch only proves that it arrived as its producer wrote it. A consumer cannot
-//! pass a batch whose records it cannot read, so a node verifies them before the append.
+//! The checksum of a batch only proves that it arrived as its producer wrote it. A consumer is stuck at a
+//! batch whose records it cannot read, so a node verifies them before the append.
 //!
-//! [`verify`] has all rules of [`Records`](super::Records), but builds no records. It has three more,
+//! [`verify`] has all rules of [`Records`](super::Records), but builds no records. It has three more rules,
 //! because other clients need them:
 //! - A varint other than the time has at most 5 bytes.
 //! - An lz4 body is exactly one complete frame of independent blocks.

@@ -17,7 +17,8 @@ use super::requests::{Permission, Quota};
 use crate::operations::QueuedRecord;
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Alive {
+#[schemars(rename = "Alive")]
+pub(super) struct NodeLiveness {
     #[schemars(extend("const" = "alive"))]
     pub(super) status: &'static str,
     pub(super) node: NodeId,
@@ -73,7 +74,8 @@ pub(super) struct CreatedChannel {
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Trimmed {
+#[schemars(rename = "Trimmed")]
+pub(super) struct TrimResult {
     pub(super) log_start: Offset,
 }
 

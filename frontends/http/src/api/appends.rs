@@ -65,7 +65,8 @@ pub(super) struct BatchQuery {
 
 /// Where a record is.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Appended {
+#[schemars(rename = "Appended")]
+pub(super) struct AppendedRecord {
     partition: Partition,
     offset: Offset,
     generation: Generation,
@@ -166,7 +167,8 @@ async fn append(
 fn single(appended: &AppendedRecords) -> Result<Response, Problem> {
     let AppendedRecords { generation, duplicate, .. } = *appended;
     let &(partition, offset) = appended.places.first().ok_or_else(Problem::unexpected)?;
-    Ok((StatusCode::CREATED, Json(Appended { partition, offset, generation, duplicate })).into_response())
+    Ok((StatusCode::CREATED, Json(AppendedRecord { partition, offset, generation, duplicate }))
+        .into_response())
 }
 
 fn decoded(

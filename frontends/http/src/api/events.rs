@@ -17,7 +17,7 @@ use tidelog_messages::protocol::{FoundRecord, Search, SearchPosition};
 use tidelog_wire::ids::Partition;
 
 use super::Call;
-use super::handlers::Answered;
+use super::handlers::HandlerResult;
 use super::routes::EVENTS;
 use super::search::{ChannelRecord, SearchQuery};
 use crate::caller::HttpCaller;
@@ -33,7 +33,7 @@ const HEARTBEAT: Duration = Duration::from_secs(10);
 /// An id grows with the partitions. With more of them, only the end of each page has one.
 const PARTITIONS_WITH_IDS_MAX: usize = 256;
 
-pub(super) async fn follow_records(call: Call) -> Answered {
+pub(super) async fn follow_records(call: Call) -> HandlerResult {
     let mut query: SearchQuery = call.parameters()?;
     if let Some(id) = call.headers.get(LAST_EVENT_ID.0).filter(|id| !id.is_empty()) {
         query.position = Some(String::from_utf8_lossy(id.as_bytes()).into_owned());

@@ -15,7 +15,7 @@ use tidelog_messages::protocol::{
     BalanceRequest, ConnectionFilter, ConsumerPartitionInfo, DeadLetterAction, DeadLetterInfo, EventsRequest,
 };
 use tidelog_messages::quotas::{Entity, Rates};
-use tidelog_operations::reset_offsets::{Reset, ResetTo};
+use tidelog_operations::reset_offsets::{Reset, ResetPosition};
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::narrow;
 
@@ -33,7 +33,7 @@ use crate::operations::{
 };
 use crate::problem::Problem;
 
-pub(super) type Answered = Result<Response, Problem>;
+pub(super) type HandlerResult = Result<Response, Problem>;
 
 const EVENTS_DEFAULT: u32 = 100;
 const RECORDS_DEFAULT: u32 = 50;
@@ -51,7 +51,7 @@ pub(super) fn done((): ()) -> Response {
 }
 
 pub(super) async fn alive(broker: Arc<Broker>) -> Response {
-    shown(answers::Alive { status: "alive", node: broker.node(), version: env!("CARGO_PKG_VERSION") })
+    shown(answers::NodeLiveness { status: "alive", node: broker.node(), version: env!("CARGO_PKG_VERSION") })
 }
 
 pub(super) async fn readiness(broker: Arc<Broker>) -> Response {
@@ -60,7 +60,7 @@ pub(super) async fn readiness(broker: Arc<Broker>) -> Response {
     (status, Json(answers::NodeReadiness { pid: std::process::id(), readiness })).into_response()
 }
 
-pub(super) async fn metrics(call: Call) -> Answered {
+pub(super) async fn metrics(call: Call) -> HandlerResult {
     call.caller.viewing()?.check(Operation::Describe, ResourceKind::Cluster, "")?;
     // All who may see the cluster get the same page.
     let state = call.caller.state();
@@ -69,25 +69,25 @@ pub(super) async fn metrics(call: Call) -> Answered {
     Ok(([(header::CONTENT_TYPE, PROMETHEUS)], page).into_response())
 }
 
-pub(super) async fn openapi(call: Call) -> Answered {
+pub(super) async fn openapi(call: Call) -> HandlerResult {
     Ok(shown(super::openapi::document(call.caller.state())))
 }
 
-pub(super) async fn describe_session(call: Call) -> Answered {
+pub(super) async fn describe_session(call: Call) -> HandlerResult {
     Ok(shown(answers::Session { user: call.caller.name().map(str::to_owned) }))
 }
 
-pub(super) async fn log_in(call: Call) -> Answered {
+pub(super) async fn log_in(call: Call) -> HandlerResult {
     let requests::Login { user, password } = call.body()?;
     let cookie = call.caller.log_in(&user, &password).await?;
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
 }
 
-pub(super) async fn log_out(call: Call) -> Answered {
+pub(super) async fn log_out(call: Call) -> HandlerResult {
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, call.caller.log_out())]).into_response())
 }
 
-pub(super) async fn cluster(call: Call) -> Answered {
+pub(super) async fn cluster(call: Call) -> HandlerResult {
     let broker = call.caller.viewing()?;
     broker.check(Operation::Describe, ResourceKind::Cluster, "")?;
     broker
@@ -97,90 +97,90 @@ pub(super) async fn cluster(call: Call) -> Answered {
         .ok_or_else(|| BrokerError::NotReady { what: format!("node {}", broker.node()) }.into())
 }
 
-pub(super) async fn cluster_name(call: Call) -> Answered {
+pub(super) async fn cluster_name(call: Call) -> HandlerResult {
     Ok(shown(answers::ClusterName { name: call.caller.viewing()?.cluster().name()? }))
 }
 
-pub(super) async fn rename_cluster(call: Call) -> Answered {
+pub(super) async fn rename_cluster(call: Call) -> HandlerResult {
     let requests::NewName { name } = call.body()?;
     Ok(call.caller.acting()?.cluster().rename(&name).await.map(done)?)
 }
 
-pub(super) async fn list_connections(call: Call) -> Answered {
+pub(super) async fn list_connections(call: Call) -> HandlerResult {
     let requests::ConnectionsQuery { node, principal, contains: text } = call.parameters()?;
     operations::connections(&call.caller, ConnectionFilter { node, principal, text }).await.map(shown)
 }
 
-pub(super) async fn list_readers(call: Call) -> Answered {
+pub(super) async fn list_readers(call: Call) -> HandlerResult {
     let requests::ChannelPath { channel } = call.parameters()?;
     operations::channel_readers(&call.caller, &channel).await.map(shown)
 }
 
-pub(super) async fn health(call: Call) -> Answered {
+pub(super) async fn health(call: Call) -> HandlerResult {
     operations::verdict(&call.caller).await.map(|health| shown(&*health))
 }
 
-pub(super) async fn acknowledge_loss(call: Call) -> Answered {
+pub(super) async fn acknowledge_loss(call: Call) -> HandlerResult {
     let requests::LossPath { loss } = call.parameters()?;
     operations::acknowledge_loss(&call.caller, loss).await.map(done)
 }
 
-pub(super) async fn list_events(call: Call) -> Answered {
+pub(super) async fn list_events(call: Call) -> HandlerResult {
     let requests::EventsQuery { after, count, wait_ms } = call.parameters()?;
     let request = EventsRequest { after, count: count.unwrap_or(EVENTS_DEFAULT), wait_ms };
     operations::events(&call.caller, request).await.map(shown)
 }
 
-pub(super) async fn history(call: Call) -> Answered {
+pub(super) async fn history(call: Call) -> HandlerResult {
     Ok(shown(answers::History { samples: operations::history(&call.caller).await? }))
 }
 
-pub(super) async fn list_backups(call: Call) -> Answered {
+pub(super) async fn list_backups(call: Call) -> HandlerResult {
     operations::backups(&call.caller).await.map(shown)
 }
 
-pub(super) async fn describe_balance(call: Call) -> Answered {
+pub(super) async fn describe_balance(call: Call) -> HandlerResult {
     operations::balance_plan(&call.caller).await.map(shown)
 }
 
-pub(super) async fn pause_balancing(call: Call) -> Answered {
+pub(super) async fn pause_balancing(call: Call) -> HandlerResult {
     operations::change_balance(&call.caller, BalanceRequest::Pause { paused: true }).await.map(done)
 }
 
-pub(super) async fn resume_balancing(call: Call) -> Answered {
+pub(super) async fn resume_balancing(call: Call) -> HandlerResult {
     operations::change_balance(&call.caller, BalanceRequest::Pause { paused: false }).await.map(done)
 }
 
-pub(super) async fn limit_copies(call: Call) -> Answered {
+pub(super) async fn limit_copies(call: Call) -> HandlerResult {
     let requests::Bandwidth { bytes_per_second } = call.body()?;
     operations::change_balance(&call.caller, BalanceRequest::LimitCopies { bytes_per_second }).await.map(done)
 }
 
-pub(super) async fn set_rebuild(call: Call) -> Answered {
+pub(super) async fn set_rebuild(call: Call) -> HandlerResult {
     let requests::Rebuild { after_ms } = call.body()?;
     operations::change_balance(&call.caller, BalanceRequest::RebuildAfter { ms: after_ms }).await.map(done)
 }
 
-pub(super) async fn drain_node(call: Call) -> Answered {
+pub(super) async fn drain_node(call: Call) -> HandlerResult {
     let requests::NodePath { node } = call.parameters()?;
     operations::change_balance(&call.caller, BalanceRequest::KeepLeadersOff { node, off: true })
         .await
         .map(done)
 }
 
-pub(super) async fn undo_drain(call: Call) -> Answered {
+pub(super) async fn undo_drain(call: Call) -> HandlerResult {
     let requests::NodePath { node } = call.parameters()?;
     operations::change_balance(&call.caller, BalanceRequest::KeepLeadersOff { node, off: false })
         .await
         .map(done)
 }
 
-pub(super) async fn describe_replication(call: Call) -> Answered {
+pub(super) async fn describe_replication(call: Call) -> HandlerResult {
     let requests::ChannelPath { channel } = call.parameters()?;
     operations::replica_progress(&call.caller, channel).await.map(shown)
 }
 
-pub(super) async fn set_replication(call: Call) -> Answered {
+pub(super) async fn set_replication(call: Call) -> HandlerResult {
     let requests::ChannelPath { channel } = call.parameters()?;
     let requests::Replication { generation, replicas: count } = call.body()?;
     operations::change_balance(
@@ -191,26 +191,26 @@ pub(super) async fn set_replication(call: Call) -> Answered {
     .map(done)
 }
 
-pub(super) async fn list_mirrors(call: Call) -> Answered {
+pub(super) async fn list_mirrors(call: Call) -> HandlerResult {
     Ok(shown(answers::Mirrors { mirrors: operations::mirrors(&call.caller).await? }))
 }
 
-pub(super) async fn describe_mirror(call: Call) -> Answered {
+pub(super) async fn describe_mirror(call: Call) -> HandlerResult {
     let requests::MirrorPath { mirror } = call.parameters()?;
     operations::mirror(&call.caller, &mirror, true).await.map(shown)
 }
 
-pub(super) async fn pause_mirror(call: Call) -> Answered {
+pub(super) async fn pause_mirror(call: Call) -> HandlerResult {
     let requests::MirrorPath { mirror } = call.parameters()?;
     operations::pause_mirror(&call.caller, mirror, true).await.map(done)
 }
 
-pub(super) async fn resume_mirror(call: Call) -> Answered {
+pub(super) async fn resume_mirror(call: Call) -> HandlerResult {
     let requests::MirrorPath { mirror } = call.parameters()?;
     operations::pause_mirror(&call.caller, mirror, false).await.map(done)
 }
 
-pub(super) async fn list_channels(call: Call) -> Answered {
+pub(super) async fn list_channels(call: Call) -> HandlerResult {
     let listed = |ListedChannel { info, usage }| answers::ChannelSummary {
         name: info.name,
         generation: info.generation,
@@ -223,36 +223,36 @@ pub(super) async fn list_channels(call: Call) -> Answered {
     Ok(shown(answers::Channels { channels }))
 }
 
-pub(super) async fn create_channel(call: Call) -> Answered {
+pub(super) async fn create_channel(call: Call) -> HandlerResult {
     let draft: ChannelDraft = call.body()?;
     let name = draft.name.clone();
     let generation = operations::create_channel(&call.caller, draft).await?;
     Ok(created(answers::CreatedChannel { name, generation }))
 }
 
-pub(super) async fn describe_channel(call: Call) -> Answered {
+pub(super) async fn describe_channel(call: Call) -> HandlerResult {
     let requests::ChannelPath { channel } = call.parameters()?;
     operations::channel(&call.caller, &channel).await.map(shown)
 }
 
-pub(super) async fn configure_channel(call: Call) -> Answered {
+pub(super) async fn configure_channel(call: Call) -> HandlerResult {
     let requests::ChannelPath { channel } = call.parameters()?;
     operations::configure_channel(&call.caller, &channel, call.body()?).await.map(done)
 }
 
-pub(super) async fn delete_channel(call: Call) -> Answered {
+pub(super) async fn delete_channel(call: Call) -> HandlerResult {
     let requests::DeletionQuery { channel, generation } = call.parameters()?;
     operations::delete_channel(&call.caller, &channel, generation).await.map(done)
 }
 
-pub(super) async fn trim(call: Call) -> Answered {
+pub(super) async fn trim(call: Call) -> HandlerResult {
     let requests::PartitionPath { channel, partition } = call.parameters()?;
     let requests::Trim { generation, to } = call.body()?;
     let log_start = operations::trim(&call.caller, &channel, LogId { generation, partition }, to).await?;
-    Ok(shown(answers::Trimmed { log_start }))
+    Ok(shown(answers::TrimResult { log_start }))
 }
 
-pub(super) async fn compare_replicas(call: Call) -> Answered {
+pub(super) async fn compare_replicas(call: Call) -> HandlerResult {
     let requests::ReplicasQuery { channel, first, count } = call.parameters()?;
     let count = count.unwrap_or(COMPARED_MAX);
     let found = operations::compare_replicas(&call.caller, &channel, first, count).await?;
@@ -283,12 +283,12 @@ pub(super) async fn compare_replicas(call: Call) -> Answered {
     Ok(shown(answers::Comparison { generation, partition_count, partitions }))
 }
 
-pub(super) async fn browse(call: Call) -> Answered {
+pub(super) async fn browse(call: Call) -> HandlerResult {
     let asked: requests::RecordsQuery = call.parameters()?;
     let from = match (asked.offset, asked.time) {
-        (Some(offset), None) => operations::PageFrom::Offset(offset),
-        (None, Some(time)) => operations::PageFrom::Time(time),
-        (None, None) => operations::PageFrom::Newest,
+        (Some(offset), None) => operations::RecordPageStart::Offset(offset),
+        (None, Some(time)) => operations::RecordPageStart::Time(time),
+        (None, None) => operations::RecordPageStart::Newest,
         (Some(_), Some(_)) => return Err(Problem::malformed("it has both `offset` and `time`")),
     };
 
@@ -310,11 +310,11 @@ pub(super) async fn browse(call: Call) -> Answered {
     Ok(shown(answers::Records { generation, records, from, next, log_start, high_watermark }))
 }
 
-pub(super) async fn list_share_groups(call: Call) -> Answered {
+pub(super) async fn list_share_groups(call: Call) -> HandlerResult {
     operations::share_groups(&call.caller).await.map(shown)
 }
 
-pub(super) async fn describe_share_group(call: Call) -> Answered {
+pub(super) async fn describe_share_group(call: Call) -> HandlerResult {
     let requests::ShareGroupPath { group: name } = call.parameters()?;
     let operations::ShareGroupDetail { subscriptions, queues, members, settings } =
         operations::share_group(&call.caller, &name).await?;
@@ -324,7 +324,7 @@ pub(super) async fn describe_share_group(call: Call) -> Answered {
     Ok(shown(answers::ShareGroup { name, subscriptions, queues, members, settings }))
 }
 
-pub(super) async fn list_dead_letters(call: Call) -> Answered {
+pub(super) async fn list_dead_letters(call: Call) -> HandlerResult {
     let requests::DeadLettersQuery { group, channel, partition, offset, count } = call.parameters()?;
     let from = operations::PageStart { channel: &channel, partition, offset };
     let count = count.unwrap_or(RECORDS_DEFAULT);
@@ -342,23 +342,23 @@ pub(super) async fn list_dead_letters(call: Call) -> Answered {
     }))
 }
 
-pub(super) async fn retry_dead_letters(call: Call) -> Answered {
+pub(super) async fn retry_dead_letters(call: Call) -> HandlerResult {
     let requests::ShareGroupPath { group } = call.parameters()?;
     let requests::Selection { record } = call.body()?;
     operations::settle_dead_letters(&call.caller, &group, record, DeadLetterAction::Retry).await.map(shown)
 }
 
-pub(super) async fn discard_dead_letters(call: Call) -> Answered {
+pub(super) async fn discard_dead_letters(call: Call) -> HandlerResult {
     let requests::ShareGroupPath { group } = call.parameters()?;
     let requests::Selection { record } = call.body()?;
     operations::settle_dead_letters(&call.caller, &group, record, DeadLetterAction::Discard).await.map(shown)
 }
 
-pub(super) async fn list_groups(call: Call) -> Answered {
+pub(super) async fn list_groups(call: Call) -> HandlerResult {
     operations::groups(&call.caller).await.map(shown)
 }
 
-pub(super) async fn describe_group(call: Call) -> Answered {
+pub(super) async fn describe_group(call: Call) -> HandlerResult {
     let requests::GroupPath { group: name } = call.parameters()?;
     let GroupDetail { info, lag, channels } = operations::group(&call.caller, &name).await?;
     let lags = lag.iter().flat_map(|lag| &lag.partitions);
@@ -386,18 +386,18 @@ pub(super) async fn describe_group(call: Call) -> Answered {
     Ok(shown(answers::Group { name, state, assignor, lag: lag.map(|lag| lag.lag), members, partitions }))
 }
 
-pub(super) async fn delete_group(call: Call) -> Answered {
+pub(super) async fn delete_group(call: Call) -> HandlerResult {
     let requests::GroupPath { group } = call.parameters()?;
     operations::delete_group(&call.caller, &group).await.map(done)
 }
 
-pub(super) async fn preview_reset(call: Call) -> Answered {
+pub(super) async fn preview_reset(call: Call) -> HandlerResult {
     let requests::ResetQuery { group, to, at, channel, partition } = call.parameters()?;
     let to = match (to, at) {
-        (ResetTarget::Earliest, None) => ResetTo::Earliest,
-        (ResetTarget::Latest, None) => ResetTo::Latest,
-        (ResetTarget::Time, Some(time)) => ResetTo::Time(TimestampMs(time)),
-        (ResetTarget::Offset, Some(offset)) => ResetTo::Offset(Offset(offset.unsigned_abs())),
+        (ResetTarget::Earliest, None) => ResetPosition::Earliest,
+        (ResetTarget::Latest, None) => ResetPosition::Latest,
+        (ResetTarget::Time, Some(time)) => ResetPosition::Time(TimestampMs(time)),
+        (ResetTarget::Offset, Some(offset)) => ResetPosition::Offset(Offset(offset.unsigned_abs())),
         (_, _) => {
             return Err(Problem::malformed("`to=time` and `to=offset` need `at`, and the others have none"));
         }
@@ -405,28 +405,28 @@ pub(super) async fn preview_reset(call: Call) -> Answered {
     operations::preview_reset(&call.caller, &group, Reset { to, channel, partition }).await.map(shown)
 }
 
-pub(super) async fn apply_reset(call: Call) -> Answered {
+pub(super) async fn apply_reset(call: Call) -> HandlerResult {
     let requests::GroupPath { group } = call.parameters()?;
     let ResetPreview { partitions, .. } = call.body()?;
     operations::apply_reset(&call.caller, &group, &partitions).await.map(drop).map(done)
 }
 
-pub(super) async fn list_users(call: Call) -> Answered {
+pub(super) async fn list_users(call: Call) -> HandlerResult {
     Ok(shown(answers::Users { users: operations::users(&call.caller).await? }))
 }
 
-pub(super) async fn set_user(call: Call) -> Answered {
+pub(super) async fn set_user(call: Call) -> HandlerResult {
     let requests::UserPath { user } = call.parameters()?;
     let requests::Password { password } = call.body()?;
     operations::set_user(&call.caller, &user, &password).await.map(done)
 }
 
-pub(super) async fn remove_user(call: Call) -> Answered {
+pub(super) async fn remove_user(call: Call) -> HandlerResult {
     let requests::UserPath { user } = call.parameters()?;
     operations::remove_user(&call.caller, &user).await.map(done)
 }
 
-pub(super) async fn list_permissions(call: Call) -> Answered {
+pub(super) async fn list_permissions(call: Call) -> HandlerResult {
     let mut all = answers::Permissions { permissions: Vec::new(), denials: Vec::new() };
     for Acl { principal, resource, operations, effect, from } in operations::permissions(&call.caller).await?
     {
@@ -441,19 +441,19 @@ pub(super) async fn list_permissions(call: Call) -> Answered {
     Ok(shown(all))
 }
 
-pub(super) async fn allow(call: Call) -> Answered {
+pub(super) async fn allow(call: Call) -> HandlerResult {
     operations::add_rule(&call.caller, rule(Effect::Allow, call.body()?)?).await.map(done)
 }
 
-pub(super) async fn withdraw(call: Call) -> Answered {
+pub(super) async fn withdraw(call: Call) -> HandlerResult {
     operations::withdraw(&call.caller, rule(Effect::Allow, call.body()?)?).await.map(done)
 }
 
-pub(super) async fn deny(call: Call) -> Answered {
+pub(super) async fn deny(call: Call) -> HandlerResult {
     operations::add_rule(&call.caller, rule(Effect::Deny, call.body()?)?).await.map(done)
 }
 
-pub(super) async fn lift_denial(call: Call) -> Answered {
+pub(super) async fn lift_denial(call: Call) -> HandlerResult {
     operations::withdraw(&call.caller, rule(Effect::Deny, call.body()?)?).await.map(done)
 }
 
@@ -465,7 +465,7 @@ fn rule(
     operations::parse_rule(effect, &principal, &names, &resource, from.as_deref())
 }
 
-pub(super) async fn list_quotas(call: Call) -> Answered {
+pub(super) async fn list_quotas(call: Call) -> HandlerResult {
     let quota = |(entity, Rates { produce, consume }): (Entity, Rates)| {
         let [user, client_id] = entity.texts().map(|text| text.map(str::to_owned));
         Quota { user, client_id, producer_byte_rate: produce, consumer_byte_rate: consume }
@@ -474,13 +474,13 @@ pub(super) async fn list_quotas(call: Call) -> Answered {
     Ok(shown(answers::Quotas { quotas }))
 }
 
-pub(super) async fn set_quota(call: Call) -> Answered {
+pub(super) async fn set_quota(call: Call) -> HandlerResult {
     let Quota { user, client_id, producer_byte_rate: produce, consumer_byte_rate: consume } = call.body()?;
     let entity = Entity::of_texts(user.as_deref(), client_id.as_deref());
     operations::set_quota(&call.caller, entity, Rates { produce, consume }).await.map(done)
 }
 
-pub(super) async fn remove_quota(call: Call) -> Answered {
+pub(super) async fn remove_quota(call: Call) -> HandlerResult {
     let requests::QuotaQuery { user, client_id } = call.parameters()?;
     let entity = Entity::of_texts(user.as_deref(), client_id.as_deref());
     operations::remove_quota(&call.caller, entity).await.map(done)

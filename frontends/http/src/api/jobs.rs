@@ -10,7 +10,7 @@ use tidelog_wire::ids::Generation;
 use tidelog_wire::lengths::narrow;
 
 use super::Call;
-use super::handlers::{Answered, done, shown};
+use super::handlers::{HandlerResult, done, shown};
 use super::search::ChannelRecord;
 use crate::problem::{Problem, Refusal};
 
@@ -80,12 +80,12 @@ enum Action {
     Extend,
 }
 
-pub(super) async fn subscribe(call: Call) -> Answered {
+pub(super) async fn subscribe(call: Call) -> HandlerResult {
     let QueuePath { group, channel } = call.parameters()?;
     Ok(call.caller.acting()?.queues().subscribe_anywhere(&group, &channel).await.map(done)?)
 }
 
-pub(super) async fn take_jobs(call: Call) -> Answered {
+pub(super) async fn take_jobs(call: Call) -> HandlerResult {
     let TakeQuery { path, count, wait_ms } = call.parameters()?;
     let broker = call.caller.acting()?;
     let wait = Duration::from_millis(wait_ms.into());
@@ -98,7 +98,7 @@ pub(super) async fn take_jobs(call: Call) -> Answered {
     Ok(shown(Jobs { jobs: jobs.into_iter().map(job).collect() }))
 }
 
-pub(super) async fn acknowledge_jobs(call: Call) -> Answered {
+pub(super) async fn acknowledge_jobs(call: Call) -> HandlerResult {
     let path = call.parameters()?;
     let broker = call.caller.acting()?;
     let Receipts { receipts, action, delay_ms, message } = call.body()?;

@@ -8,7 +8,7 @@ use tidelog_messages::protocol::{Search, SearchPosition};
 use tidelog_wire::ids::{Generation, Offset, Partition};
 
 use super::Call;
-use super::handlers::{Answered, done, shown};
+use super::handlers::{HandlerResult, done, shown};
 use crate::operations;
 use crate::problem::Problem;
 
@@ -53,14 +53,14 @@ pub(super) struct Commit {
     offsets: Option<Vec<NextOffset>>,
 }
 
-pub(super) async fn fetch_offsets(call: Call) -> Answered {
+pub(super) async fn fetch_offsets(call: Call) -> HandlerResult {
     let OffsetsPath { group, channel } = call.parameters()?;
     let (generation, offsets) = operations::committed(&call.caller, &group, &channel, None).await?;
     let offsets = NextOffset::all(&SearchPosition::at(offsets), None);
     Ok(shown(CommittedOffsets { generation, offsets }))
 }
 
-pub(super) async fn commit_offsets(call: Call) -> Answered {
+pub(super) async fn commit_offsets(call: Call) -> HandlerResult {
     let OffsetsPath { group, channel } = call.parameters()?;
     let (generation, offsets) = offsets_of(&call, call.body()?)?;
     operations::commit(&call.caller, &group, &channel, generation, offsets).await.map(done)

@@ -3,10 +3,10 @@
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
-use super::routes::{BYTES, Content, EVENTS, JSON, Needs, PROMETHEUS, Parsing, ROUTES, Route};
+use super::routes::{BYTES, Content, EVENTS, JSON, PROMETHEUS, Parsing, ROUTES, RequiredAccess, Route};
 use super::schema;
 use crate::AdminState;
-use crate::caller::WithoutLogin;
+use crate::caller::AccessWithoutLogin;
 use crate::problem::ErrorBody;
 
 const ABOUT: &str = "Any node answers for the whole cluster. A number that is null is unknown, and never means 0. Later \
@@ -55,7 +55,7 @@ pub(super) fn document(state: &AdminState) -> Value {
     })
 }
 
-fn operation(route: &Route, without_login: WithoutLogin, named: &mut SchemaGenerator) -> Value {
+fn operation(route: &Route, without_login: AccessWithoutLogin, named: &mut SchemaGenerator) -> Value {
     let mut responses = Map::new();
     for (status, content) in route.answers {
         let description = if *status < 300 { "Success." } else { "The node is not ready." };
@@ -77,11 +77,11 @@ fn operation(route: &Route, without_login: WithoutLogin, named: &mut SchemaGener
     responses.insert("4XX".to_owned(), json!({ "$ref": "#/components/responses/Refused" }));
     responses.insert("5XX".to_owned(), json!({ "$ref": "#/components/responses/Failed" }));
     let security = match (route.needs, without_login) {
-        (Needs::Nothing, _) => json!([]),
-        (_, WithoutLogin::Anonymous) | (Needs::Viewing, WithoutLogin::View) => {
+        (RequiredAccess::Nothing, _) => json!([]),
+        (_, AccessWithoutLogin::Anonymous) | (RequiredAccess::Viewing, AccessWithoutLogin::View) => {
             json!([{ "basic": [] }, { "bearer": [] }, { "session": [] }, {}])
         }
-        (_, WithoutLogin::Nothing) | (Needs::Acting, WithoutLogin::View) => {
+        (_, AccessWithoutLogin::Nothing) | (RequiredAccess::Acting, AccessWithoutLogin::View) => {
             json!([{ "basic": [] }, { "bearer": [] }, { "session": [] }])
         }
     };

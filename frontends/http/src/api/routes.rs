@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
-use tidelog_broker::{Broker, ClusterView, Later};
+use tidelog_broker::{BoxedFuture, Broker, ClusterView};
 use tidelog_messages::protocol::{
     BalancePlan, ChannelReaders, ConnectionList, EventPage, GroupLags, Health, MirrorStatus, QueueUsage,
     ReplicaProgress,
 };
 
-use super::schema::{Describe, of};
+use super::schema::{SchemaFn, of};
 use super::{Call, answers, appends, events, handlers, jobs, offsets, requests};
 use crate::operations;
 use crate::problem::Problem;
@@ -30,16 +30,16 @@ pub(crate) struct Route {
     pub(crate) operation: &'static str,
     /// A description for the OpenAPI document and `docs/reference/admin.md`.
     pub(crate) summary: &'static str,
-    pub(crate) needs: Needs,
+    pub(crate) needs: RequiredAccess,
     /// Those of the path and those of the query.
-    pub(crate) parameters: Describe,
-    pub(crate) body: Option<Describe>,
+    pub(crate) parameters: SchemaFn,
+    pub(crate) body: Option<SchemaFn>,
     pub(crate) parsing: Parsing,
     /// The optional headers that the handler reads: name and description.
     pub(crate) headers: &'static [(&'static str, &'static str)],
     /// The responses that are not errors: status and body.
     pub(crate) answers: &'static [(u16, Content)],
-    pub(super) serve: Serve,
+    pub(super) serve: RouteHandler,
 }
 
 /// How the body of a request reaches its handler.
@@ -59,9 +59,9 @@ pub(crate) enum Content {
     Empty,
     /// Prometheus's text format.
     Metrics,
-    Json(Describe),
+    Json(SchemaFn),
     /// Server-sent events. The data of an event `record` is JSON of this type.
-    Events(Describe),
+    Events(SchemaFn),
 }
 
 const fn json<T: JsonSchema>() -> Content {
@@ -70,7 +70,7 @@ const fn json<T: JsonSchema>() -> Content {
 
 /// What a caller must be able to do. The broker then checks the permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Needs {
+pub(crate) enum RequiredAccess {
     Nothing,
     Viewing,
     Acting,
@@ -78,10 +78,10 @@ pub(crate) enum Needs {
 
 /// A handler.
 #[derive(Clone, Copy)]
-pub(super) enum Serve {
+pub(super) enum RouteHandler {
     /// It reports the state of this node, and ignores parameters.
-    Probe(fn(Arc<Broker>) -> Later<Response>),
-    Call(fn(Call) -> Later<Result<Response, Problem>>),
+    Probe(fn(Arc<Broker>) -> BoxedFuture<Response>),
+    Call(fn(Call) -> BoxedFuture<Result<Response, Problem>>),
 }
 
 /// Declares routes. Those of the fields that are left out are empty.
@@ -95,8 +95,8 @@ macro_rules! routes {
             path: $path,
             operation: stringify!($handler),
             summary: $summary.trim_ascii(),
-            needs: Needs::$needs,
-            serve: Serve::$kind(|input| Box::pin(handlers::$handler(input))),
+            needs: RequiredAccess::$needs,
+            serve: RouteHandler::$kind(|input| Box::pin(handlers::$handler(input))),
             $( $name: $value, )*
             ..EMPTY
         } ),+]
@@ -108,19 +108,19 @@ const EMPTY: Route = Route {
     path: "",
     operation: "",
     summary: "",
-    needs: Needs::Acting,
+    needs: RequiredAccess::Acting,
     parameters: of::<requests::NoParameters>(),
     body: None,
     parsing: Parsing::BySchema,
     headers: &[],
     answers: &[(204, Content::Empty)],
-    serve: Serve::Probe(|broker| Box::pin(handlers::alive(broker))),
+    serve: RouteHandler::Probe(|broker| Box::pin(handlers::alive(broker))),
 };
 
 #[expect(clippy::needless_update, reason = "one route sets every field")]
 pub(crate) const ROUTES: &[Route] = routes! {
     /// Whether the process runs.
-    GET "/healthz", Nothing => Probe(alive) { answers: &[(200, json::<answers::Alive>())] }
+    GET "/healthz", Nothing => Probe(alive) { answers: &[(200, json::<answers::NodeLiveness>())] }
     /// Whether all replicas of the node count, so that another node may be stopped.
     GET "/readyz", Viewing => Probe(readiness) {
         answers: &[(200, json::<answers::NodeReadiness>()), (503, json::<answers::NodeReadiness>())],
@@ -235,14 +235,14 @@ pub(crate) const ROUTES: &[Route] = routes! {
         parameters: of::<requests::ChannelPath>(),
         body: Some(of::<requests::RecordBody>()),
         headers: appends::HEADERS,
-        answers: &[(201, json::<appends::Appended>())],
+        answers: &[(201, json::<appends::AppendedRecord>())],
     }
     /// Appends the body as the value of one record.
     POST "/v1/channels/{channel}/raw", Acting => Call(append_raw) {
         parameters: of::<appends::RawQuery>(),
         parsing: Parsing::Never,
         headers: appends::HEADERS,
-        answers: &[(201, json::<appends::Appended>())],
+        answers: &[(201, json::<appends::AppendedRecord>())],
     }
     /// Appends several records.
     POST "/v1/channels/{channel}/batch", Acting => Call(append_batch) {
@@ -255,7 +255,7 @@ pub(crate) const ROUTES: &[Route] = routes! {
     /// Reads or searches all partitions: the last records, or by time, key, header or text.
     GET "/v1/channels/{channel}/records", Acting => Call(search_records) {
         parameters: of::<super::search::PageQuery>(),
-        answers: &[(200, json::<super::search::Found>())],
+        answers: &[(200, json::<super::search::FoundRecords>())],
     }
     /// A page of records, by offset or time, with an optional search.
     GET "/v1/channels/{channel}/partitions/{partition}/records", Acting => Call(browse) {
@@ -272,7 +272,7 @@ pub(crate) const ROUTES: &[Route] = routes! {
     POST "/v1/channels/{channel}/partitions/{partition}/trim", Acting => Call(trim) {
         parameters: of::<requests::PartitionPath>(),
         body: Some(of::<requests::Trim>()),
-        answers: &[(200, json::<answers::Trimmed>())],
+        answers: &[(200, json::<answers::TrimResult>())],
     }
 
     /// All consumer groups, with their lag.

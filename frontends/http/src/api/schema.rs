@@ -15,9 +15,9 @@ use serde_json::{Map, Value};
 const SHOWN_MAX: usize = 64;
 
 /// Returns the schema of one type, or a reference to it.
-pub(crate) type Describe = fn(&mut SchemaGenerator) -> Schema;
+pub(crate) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
-pub(crate) const fn of<T: JsonSchema>() -> Describe {
+pub(crate) const fn of<T: JsonSchema>() -> SchemaFn {
     SchemaGenerator::subschema_for::<T>
 }
 
@@ -29,12 +29,12 @@ pub(crate) fn for_answers() -> SchemaSettings {
 }
 
 /// The schema of parameters or of a body. It refuses unknown fields, because they are usually typing errors.
-pub(super) fn of_request(describe: Describe) -> Value {
+pub(super) fn of_request(describe: SchemaFn) -> Value {
     strict(describe, for_answers().for_deserialize())
 }
 
 /// A schema for [`check`]: it has no references, and refuses unknown fields.
-pub(crate) fn strict(describe: Describe, mut settings: SchemaSettings) -> Value {
+pub(crate) fn strict(describe: SchemaFn, mut settings: SchemaSettings) -> Value {
     settings.inline_subschemas = true;
     let mut generator = settings.with_transform(RecursiveTransform(refuse_unknown_fields)).into_generator();
     let mut schema = describe(&mut generator);

@@ -140,7 +140,8 @@ impl SearchQuery {
 }
 
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Found {
+#[schemars(rename = "Found")]
+pub(super) struct FoundRecords {
     pub(super) generation: Generation,
     /// A page may have none although the search is not done.
     pub(super) records: Vec<ChannelRecord>,
@@ -166,7 +167,7 @@ pub(super) struct Found {
     pub(super) unavailable: Option<UnavailablePartitions>,
 }
 
-impl Found {
+impl FoundRecords {
     pub(super) fn new(caller: &HttpCaller, search: &Search, page: SearchPage, has_group: bool) -> Self {
         Self {
             generation: search.generation,
@@ -233,5 +234,5 @@ pub(super) async fn search_records(call: Call) -> Result<Response, Problem> {
     } else {
         operations::search(&call.caller, &search).await?
     };
-    Ok(Json(Found::new(&call.caller, &search, page, query.group.is_some())).into_response())
+    Ok(Json(FoundRecords::new(&call.caller, &search, page, query.group.is_some())).into_response())
 }

@@ -20,7 +20,7 @@ const DONE: [(&str, &str); 20] = [
     ("retried", "The records are back in their queues."),
     (
         "retried-or-gone",
-        "Some records were gone, and now count as removed. Any others are back in their queues.",
+        "Some records no longer exist, and now count as removed. All other records are back in their queues.",
     ),
     ("discarded", "The dead letters are discarded."),
     ("user-set", "The user has the new password."),

@@ -4,9 +4,8 @@
 //! - The SVG has placeholders for colours. The style sheet replaces them for light and dark pages.
 //! - The legend has the newest and the highest value as text, so nobody depends on the picture.
 
-use std::sync::{Mutex, PoisonError};
-
 use maud::{Markup, PreEscaped, html};
+use parking_lot::Mutex;
 use plotters::coord::Shift;
 use plotters::prelude::*;
 use tidelog_messages::protocol::{SAMPLE_SECONDS, Sample};
@@ -29,7 +28,7 @@ const SAMPLE_MS: i64 = SAMPLE_SECONDS.cast_signed() * 1000;
 
 /// Points without a gap between them.
 type Run = Vec<(i64, u64)>;
-type Drawn = Result<(), Box<dyn std::error::Error>>;
+type DrawResult = Result<(), Box<dyn std::error::Error>>;
 /// The name of a line, and its value in a sample.
 type Line = (&'static str, fn(&Sample) -> Option<u64>);
 
@@ -82,7 +81,7 @@ impl Cache {
     /// All plots of `samples`, up to the present.
     pub(super) fn history(&self, samples: Vec<Sample>) -> Markup {
         let now = TimestampMs(text::now().get() / REDRAWN_MS * REDRAWN_MS);
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         last.take_if(|(drawn, at, _)| *at != now || *drawn != samples);
         let (_, _, plots) = last.get_or_insert_with(|| {
             let plots = history(&samples, now);
@@ -102,7 +101,7 @@ fn history(samples: &[Sample], now: TimestampMs) -> Markup {
     let labels = (start / distance + 1..=end / distance).map(|number| number * distance).collect();
     let window = Window { times: start..end, labels };
     html! {
-        header { h2 { "Last " (span) " minutes" } p { "Rates of all nodes that answer; latencies of the slowest one. Times in UTC." } }
+        header { h2 { "Last " (span) " minutes" } p { "Rates are the sum over all nodes that answer. Latencies are those of the slowest node. Times are in UTC." } }
         div.plots { @for plot in &PLOTS { (plot.figure(samples, &window)) } }
     }
 }
@@ -129,7 +128,7 @@ impl Plot {
                 @if let Some(picture) = picture {
                     div role="img" aria-label={ "Plot: " (self.title) ". The legend has its values." } { (picture) }
                 } @else {
-                    p.blank { "No samples in this time" }
+                    p.blank { "No samples in this period" }
                 }
                 ul.legend {
                     @for ((name, _), line) in self.lines.iter().zip(&lines) {
@@ -146,7 +145,7 @@ impl Plot {
         lines: &[Vec<Run>],
         window: &Window,
         top: u64,
-    ) -> Drawn {
+    ) -> DrawResult {
         let times = window.times.clone().with_key_points(window.labels.clone());
         let mut chart = ChartBuilder::on(area)
             .margin_top(8)
@@ -203,7 +202,7 @@ pub(super) fn trend(values: &[Option<u64>]) -> Markup {
     html! { span.trend { span aria-hidden="true" { (picture) } (direction) } }
 }
 
-fn svg(width: u32, height: u32, draw: &dyn Fn(&DrawingArea<SVGBackend<'_>, Shift>) -> Drawn) -> Markup {
+fn svg(width: u32, height: u32, draw: &dyn Fn(&DrawingArea<SVGBackend<'_>, Shift>) -> DrawResult) -> Markup {
     let mut svg = String::new();
     let drawn = draw(&SVGBackend::with_string(&mut svg, (width, height)).into_drawing_area());
     // The picture has only numbers and our own labels, and plotters escapes those.

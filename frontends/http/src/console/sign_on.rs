@@ -17,7 +17,7 @@ use tidelog_broker::{Random as _, SystemRandom};
 use tidelog_oidc::{Console, FLOW_MAX};
 
 use super::visit::{Fields, link};
-use super::{Pairs, Shared, respond};
+use super::{ConsoleCaches, Pairs, respond};
 use crate::caller::HttpCaller;
 use crate::problem::Problem;
 use tidelog_server::tokens::{RETURN_PATH, token_error, token_login};
@@ -41,7 +41,7 @@ pub(super) fn own_page(next: &str) -> &str {
 }
 
 pub(super) async fn begin(
-    Extension(shared): Extension<Arc<Shared>>,
+    Extension(shared): Extension<Arc<ConsoleCaches>>,
     caller: HttpCaller,
     Query(query): Query<Pairs>,
 ) -> Response {
@@ -58,7 +58,7 @@ pub(super) async fn begin(
 }
 
 pub(super) async fn finish(
-    Extension(shared): Extension<Arc<Shared>>,
+    Extension(shared): Extension<Arc<ConsoleCaches>>,
     caller: HttpCaller,
     headers: HeaderMap,
     Query(query): Query<Pairs>,
@@ -92,7 +92,11 @@ fn console(caller: &HttpCaller) -> Result<Arc<Console>, Problem> {
 }
 
 /// After a failure, the visitor can try again or use a password.
-async fn or_login_form(shared: &Shared, caller: HttpCaller, answer: Result<Response, Problem>) -> Response {
+async fn or_login_form(
+    shared: &ConsoleCaches,
+    caller: HttpCaller,
+    answer: Result<Response, Problem>,
+) -> Response {
     let problem = match answer {
         Ok(response) => return response,
         Err(problem) => problem,

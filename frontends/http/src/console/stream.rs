@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -25,6 +25,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tidelog_messages::access::Attributes;
 use tokio::sync::mpsc;
@@ -64,7 +65,7 @@ impl Default for Feeds {
 
 impl Feeds {
     fn join(&self, key: FeedKey) -> Arc<Feed> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         open.retain(|_, feed| feed.strong_count() > 0);
         let feed = open.get(&key).and_then(Weak::upgrade).unwrap_or_default();
         open.insert(key, Arc::downgrade(&feed));
@@ -79,7 +80,7 @@ impl Feeds {
 
     /// The pause after work that has computed for `busy`.
     fn pause(&self, busy: Duration) -> Duration {
-        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = self.open.lock();
         let count = open.values().filter(|feed| feed.strong_count() > 0).count();
         busy.saturating_mul(PAUSE_FACTOR)
             .saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
@@ -110,27 +111,27 @@ struct Stream {
 }
 
 /// The reader has left.
-struct Gone;
+struct ReaderGone;
 
 impl Stream {
     async fn run(self) {
         tokio::select! {
             () = self.queue.closed() => {}
-            Err(Gone) = self.follow_verdict() => {}
-            Err(Gone) = self.follow_page() => {}
+            Err(ReaderGone) = self.follow_verdict() => {}
+            Err(ReaderGone) = self.follow_page() => {}
         }
     }
 
-    async fn send(&self, message: Value) -> Result<(), Gone> {
+    async fn send(&self, message: Value) -> Result<(), ReaderGone> {
         // JSON has no line breaks, so no content can begin another event.
-        self.queue.send(format!("data: {message}\n\n")).await.map_err(|_| Gone)
+        self.queue.send(format!("data: {message}\n\n")).await.map_err(|_| ReaderGone)
     }
 
     fn feed(&self, what: String) -> Arc<Feed> {
         self.feeds.join((self.visit.caller.name().map(str::to_owned), self.visit.caller.attributes(), what))
     }
 
-    async fn follow_verdict(&self) -> Result<Infallible, Gone> {
+    async fn follow_verdict(&self) -> Result<Infallible, ReaderGone> {
         let in_full = self.route.is_overview();
         let feed = self.feed(format!("verdict {in_full}"));
         let mut ticks = self.feeds.ticks();
@@ -146,7 +147,7 @@ impl Stream {
         }
     }
 
-    async fn follow_page(&self) -> Result<Infallible, Gone> {
+    async fn follow_page(&self) -> Result<Infallible, ReaderGone> {
         let is_paced = match self.route.kind {
             Kind::Urgent => false,
             Kind::Live => true,
@@ -177,7 +178,7 @@ impl Stream {
     }
 
     /// A live tail has a position of its own, so it shares nothing.
-    async fn follow_records(&self) -> Result<Infallible, Gone> {
+    async fn follow_records(&self) -> Result<Infallible, ReaderGone> {
         let _counted = self.feed(self.visit.link_with(&[]));
         let mut tail = Tail::new(&self.visit);
         let mut sent = BTreeMap::new();
@@ -219,7 +220,7 @@ fn changed(sent: &mut BTreeMap<&'static str, Arc<str>>, regions: Regions) -> Vec
 /// The region that says why the rest of the page is no longer current.
 fn trouble(problem: Option<&Problem>) -> (&'static str, Arc<str>) {
     let notice =
-        |problem: &Problem| Tone::Warn.notice(&format!("What follows is not current. {}", problem.message));
+        |problem: &Problem| Tone::Warn.notice(&format!("The data below is out of date. {}", problem.message));
     let inner: Markup = problem.map_or_else(|| html! {}, notice);
     ("trouble", region("trouble", inner).0.into())
 }

@@ -56,7 +56,7 @@ fn scaled(number: u64, step: u128, units: &[&str]) -> String {
     let mut name = units.first().unwrap_or(&"");
     for unit in units.iter().skip(1) {
         if number >= size * step {
-            size = size * step;
+            size *= step;
             name = unit;
         }
     }

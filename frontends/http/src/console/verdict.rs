@@ -90,7 +90,7 @@ fn full(health: &Health) -> Markup {
                 h1 { (tone.state(&capitalized(level))) }
                 p { (meaning) " Nodes up: " (up) " of " (health.nodes.len()) "." }
                 @if !health.current {
-                    p { "No majority confirms what node " (health.node) " knows. Newer channels and nodes may be missing." }
+                    p { "Node " (health.node) " cannot confirm its view with a majority of the nodes. Newer channels and nodes may be missing." }
                 }
             }
             (budget(health.loss_budget))
@@ -115,16 +115,16 @@ fn budget(LossBudget { before_unavailable, before_loss, zones }: LossBudget) -> 
         dl.budget {
             div {
                 @if before_unavailable.is_some() { dt { (more(before_unavailable)) " before something is unavailable" } }
-                @else { dt { "to spare: something is unavailable already, or may be" } }
+                @else { dt { "nodes to spare: a part of the cluster is already unavailable, or may be" } }
                 dd { (before_unavailable.unwrap_or(0)) }
             }
             div {
-                dt { (if before_loss.is_some() { more(before_loss) } else { "how many may fail" }) " before records can be lost" }
+                dt { (if before_loss.is_some() { more(before_loss) } else { "how many nodes may fail" }) " before records can be lost" }
                 dd { (widgets::known(before_loss, |nodes| nodes.to_string())) }
             }
             @if let Some(zones) = zones {
                 div {
-                    dt { (if zones == 1 { "zone" } else { "zones" }) " may be lost" }
+                    dt { (if zones == 1 { "zone" } else { "zones" }) " may fail" }
                     dd { (zones) }
                 }
             }
@@ -209,7 +209,7 @@ fn missing(problem: &Problem, readiness: Option<&Readiness>) -> Markup {
                 (Tone::Warn.notice(&format!("The cluster has not accepted this start yet: {reason}")))
             }
             @for replica in halted.iter().take(OPEN_FINDINGS_MAX) {
-                (Tone::Bad.notice(&format!("The replica of group {} is halted: {}", replica.group, replica.reason)))
+                (Tone::Bad.notice(&format!("The replica of raft group {} is halted: {}", replica.group, replica.reason)))
             }
             @for note in recovery_notes.iter().take(OPEN_FINDINGS_MAX) { (Tone::Neutral.notice(note)) }
             p { "The other nodes may know more: " (widgets::command("tidelog health")) }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tidelog_archive::{Archive, ArchiveError, ArchiveId, Backup, BackupName, remote};
 use tidelog_broker::BrokerError;
 use tidelog_messages::access::{Operation, ResourceKind};
-use tidelog_server::Current;
+use tidelog_server::LiveValue;
 use tidelog_wire::ids::TimestampMs;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -76,7 +76,7 @@ pub(crate) struct BackupContents {
 
 /// The store of a node, and what it has answered.
 pub(crate) struct BackupStore {
-    url: Current<String>,
+    url: LiveValue<String>,
     known: Arc<Mutex<BackupCache>>,
 }
 
@@ -90,7 +90,7 @@ struct BackupCache {
 }
 
 impl BackupStore {
-    pub(crate) fn new(url: Current<String>) -> Self {
+    pub(crate) fn new(url: LiveValue<String>) -> Self {
         Self { url, known: Arc::default() }
     }
 }

@@ -14,7 +14,7 @@ use tidelog_messages::protocol::{
     ConsumerGroupInfo, ConsumerRequest, GroupLagDetail, GroupLags, Request, typed,
 };
 use tidelog_operations::AdminClient;
-use tidelog_operations::reset_offsets::{self, Kind, Plan, PlannedOffset, Reset, Unfinished};
+use tidelog_operations::reset_offsets::{self, Kind, Plan, PlannedOffset, Reset, ResetFailure};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
 use super::channels::{channel_names, find_channel, log_end, log_of};
@@ -130,7 +130,7 @@ pub(crate) async fn apply_reset(
         let broker = Arc::clone(&broker);
         async move {
             let end = log_end(&broker, log).await?;
-            let beyond = || Problem::malformed(format!("offset {to} is beyond the end {end} of log {log}"));
+            let beyond = || Problem::malformed(format!("offset {to} is beyond the end {end} of {log:#}"));
             (to <= end).then_some(()).ok_or_else(beyond)
         }
     };
@@ -141,8 +141,8 @@ pub(crate) async fn apply_reset(
     let kind = reset_offsets::kind_of(&client, name).await?;
     match reset_offsets::apply(&client, name, kind, &offsets).await {
         Ok(()) => Ok(kind),
-        Err(Unfinished { done: 0, cause }) => Err(cause.into()),
-        Err(Unfinished { done, cause }) => {
+        Err(ResetFailure { done: 0, cause }) => Err(cause.into()),
+        Err(ResetFailure { done, cause }) => {
             Err(Refusal::PartlyReset { done, all: offsets.len(), cause: cause.to_string() }.into())
         }
     }

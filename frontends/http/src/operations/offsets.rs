@@ -94,7 +94,7 @@ pub(crate) async fn commit(
         let is_valid = offset <= here || known.any(|one| one.log == log && one.committed == Some(offset));
         let end = if is_valid { offset } else { log_end(&broker, log).await? };
         if offset > end {
-            return Err(Problem::malformed(format!("offset {offset} is beyond the end {end} of log {log}")));
+            return Err(Problem::malformed(format!("offset {offset} is beyond the end {end} of {log:#}")));
         }
         offsets.push((log, offset));
     }

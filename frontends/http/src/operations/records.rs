@@ -24,7 +24,7 @@ const SEARCH_BYTES_MAX: usize = 1024;
 
 /// Where a page begins. An offset outside of the log stands for its nearest end.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum PageFrom {
+pub(crate) enum RecordPageStart {
     Offset(Offset),
     /// At the first record with this timestamp or a later one.
     Time(TimestampMs),
@@ -38,7 +38,7 @@ pub(crate) struct RecordQuery {
     /// The generation of the page before. `None`: the current one.
     pub(crate) generation: Option<Generation>,
     pub(crate) partition: Partition,
-    pub(crate) from: PageFrom,
+    pub(crate) from: RecordPageStart,
     /// The more records a page may have, the shorter their excerpts. A single value is whole up to 1 MiB.
     pub(crate) count: u32,
     /// Only records whose key or value contains these bytes; at most 1024.
@@ -120,9 +120,9 @@ async fn empty_page(broker: &Broker, log: LogId, query: &RecordQuery) -> Result<
         Isolation::Uncommitted => end,
     };
     let wanted = match query.from {
-        PageFrom::Offset(offset) => offset,
-        PageFrom::Time(time) => offset_at_time(broker, log, time).await?,
-        PageFrom::Newest => Offset(high_watermark.get().saturating_sub(query.count.into())),
+        RecordPageStart::Offset(offset) => offset,
+        RecordPageStart::Time(time) => offset_at_time(broker, log, time).await?,
+        RecordPageStart::Newest => Offset(high_watermark.get().saturating_sub(query.count.into())),
     };
     let from = wanted.min(high_watermark).max(log_start);
     Ok(RecordPage { records: Vec::new(), from, next: from, log_start, high_watermark })
@@ -131,7 +131,7 @@ async fn empty_page(broker: &Broker, log: LogId, query: &RecordQuery) -> Result<
 /// The leader asks no quorum, because a client that follows a log asks often.
 async fn bounds(broker: &Broker, log: LogId) -> Result<LogBounds, Problem> {
     let found = call(broker, typed::log_bounds(log.generation, Some(log.partition), false)).await?;
-    found.first().copied().ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") }.into())
+    found.first().copied().ok_or_else(|| BrokerError::NotReady { what: format!("{log:#}") }.into())
 }
 
 async fn offset_at_time(broker: &Broker, log: LogId, time: TimestampMs) -> Result<Offset, Problem> {

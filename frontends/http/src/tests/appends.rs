@@ -22,7 +22,7 @@ async fn stored(client: &Client) -> Vec<Value> {
 }
 
 /// A user who may only write to the channel.
-async fn writer(served: &Served, name: &str) -> Client {
+async fn writer(served: &TestServer, name: &str) -> Client {
     served.set_user(name, "secret", &[("write", "channel:sales")]).await;
     served.client().basic(name, "secret")
 }
@@ -45,7 +45,7 @@ pub(super) async fn raw_and_batch(client: &Client) {
 #[tokio::test]
 async fn a_repetition_gets_the_first_offsets_also_at_the_same_time_and_with_more_partitions() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let admin = served.client();
     let shop = writer(&served, "shop").await.with("Idempotency-Key: sale-1");
     let records =
@@ -75,7 +75,7 @@ async fn a_repetition_gets_the_first_offsets_also_at_the_same_time_and_with_more
 #[tokio::test]
 async fn a_mistake_in_one_record_stores_no_other_and_leaves_the_key_unused() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let client = served.client().with("Idempotency-Key: 1");
     let good = json!({ "partition": 0, "value": "x" });
     create(&client, 2).await;
@@ -104,7 +104,7 @@ async fn a_mistake_in_one_record_stores_no_other_and_leaves_the_key_unused() {
 #[tokio::test]
 async fn parallel_appends_of_all_routes_share_the_quota_of_their_user() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let admin = served.client();
     let shop = writer(&served, "shop").await;
     create(&admin, 1).await;
@@ -127,7 +127,7 @@ async fn parallel_appends_of_all_routes_share_the_quota_of_their_user() {
 async fn the_large_bodies_of_one_user_leave_memory_for_those_of_others() {
     let node = TestNode::start().await;
     let broker = node.broker(Limits { memory: MemoryLimit::new(0), ..LIMITS });
-    let served = Served::start(broker, "127.0.0.1", AdminSettings::default());
+    let served = TestServer::start(broker, "127.0.0.1", AdminSettings::default());
     let eve = writer(&served, "eve").await;
     let shop = writer(&served, "shop").await;
     let mut open = Vec::new();
@@ -147,7 +147,7 @@ async fn the_large_bodies_of_one_user_leave_memory_for_those_of_others() {
 #[tokio::test]
 async fn if_match_stores_records_only_at_the_end_that_it_names() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let client = served.client();
     let generation = create(&client, 1).await;
     let first = client.with("If-Match: \"0\"").with("Idempotency-Key: sale-1");
@@ -165,7 +165,7 @@ async fn if_match_stores_records_only_at_the_end_that_it_names() {
 #[tokio::test]
 async fn a_condition_that_is_not_clear_stores_nothing() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let client = served.client();
     let deleted = create(&client, 2).await;
     client.ok("DELETE", &format!("{CHANNEL}?generation={deleted}"), Value::Null).await;

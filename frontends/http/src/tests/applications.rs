@@ -18,7 +18,7 @@ const QUEUE: &str = "/v1/share-groups/mailer/channels/orders";
 
 /// A channel with two partitions, and a user who may only read it and two groups.
 struct Shop {
-    served: Served,
+    served: TestServer,
     client: Client,
     logs: Vec<LogId>,
     _node: TestNode,
@@ -27,7 +27,7 @@ struct Shop {
 impl Shop {
     async fn start() -> Self {
         let node = TestNode::start().await;
-        let served = Served::local(&node);
+        let served = TestServer::local(&node);
         let rules = [("read", "channel:orders"), ("read", "group:billing"), ("read", "group:mailer")];
         served.set_user("shop", "secret", &rules).await;
         let client = served.client().logged_in("shop", "secret").await;
@@ -112,7 +112,7 @@ impl Events {
 }
 
 /// The step of the test of all routes.
-pub(super) async fn use_each_route(served: &Served, client: &Client) {
+pub(super) async fn use_each_route(served: &TestServer, client: &Client) {
     let generation = create(served, "tasks", 1).await[0].generation;
     let offsets = "/v1/groups/readers/offsets/tasks";
     let queue = "/v1/share-groups/workers/channels/tasks";

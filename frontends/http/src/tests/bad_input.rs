@@ -11,14 +11,14 @@ const ORDERS: &str = r#"{"name":"orders","partitions":1}"#;
 /// Far below the time after which the node gives up on the hostile clients.
 const PROMPTLY: Duration = Duration::from_secs(4);
 
-async fn is_alive(served: &Served) {
+async fn is_alive(served: &TestServer) {
     assert_eq!(timeout(PROMPTLY, served.client().get("/healthz")).await.unwrap().status, 200);
 }
 
 #[tokio::test]
 async fn a_page_of_another_site_can_only_link_to_the_node() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let client = served.client().with("Content-Type: application/json");
     for header in [
         "Origin: https://evil.example",
@@ -53,7 +53,7 @@ async fn a_page_of_another_site_can_only_link_to_the_node() {
 #[tokio::test]
 async fn a_form_works_once_and_only_for_the_login_that_has_loaded_it() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     served.set_user("alice", "secret", &[]).await;
 
     let anonymous = served.client();
@@ -75,7 +75,7 @@ async fn a_form_works_once_and_only_for_the_login_that_has_loaded_it() {
 #[tokio::test]
 async fn a_malformed_request_is_told_what_is_wrong() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let client = served.client().with("Content-Type: application/json");
     let deep = "[".repeat(100_000);
     for (method, path, body, expected) in [
@@ -118,7 +118,7 @@ async fn a_malformed_request_is_told_what_is_wrong() {
 #[tokio::test]
 async fn a_huge_request_is_refused_whether_or_not_it_announces_its_length() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let client = served.client().with("Content-Type: application/json");
     let huge = format!("{ORDERS}{}", " ".repeat(BODY_BYTES_MAX));
     assert_eq!(client.send("POST", "/v1/channels", huge.as_bytes()).await.refusal(), "413 E2257");
@@ -133,7 +133,7 @@ async fn a_huge_request_is_refused_whether_or_not_it_announces_its_length() {
         .await;
     assert_eq!(read(announced).await.refusal(), "413 E2257");
 
-    let local = Served::local(&node);
+    let local = TestServer::local(&node);
     assert_eq!(local.client().send("POST", "/test/form", &[0; 100_000]).await.refusal(), "401 E2250");
     assert!(served.channel_names().is_empty());
 }
@@ -151,7 +151,7 @@ async fn bodies_that_never_end_do_not_block_a_health_check() {
 #[tokio::test]
 async fn a_flood_of_logins_is_refused_and_spares_sessions_and_health_checks() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     served.set_user("alice", "secret", &[("describe", "cluster")]).await;
     let alice = served.client().logged_in("alice", "secret").await;
     let guesser = served.client().basic("alice", "guess");

@@ -28,7 +28,7 @@ use super::*;
 /// The host in the certificate.
 const HOST: &str = "console.example.com";
 
-pub(super) struct Served {
+pub(super) struct TestServer {
     pub(super) front_end: AdminFrontEnd,
     pub(super) address: SocketAddr,
     pub(super) broker: Arc<Broker>,
@@ -36,12 +36,12 @@ pub(super) struct Served {
 }
 
 /// A front-end on a loopback address, whose node has not started.
-pub(super) fn serve() -> Served {
+pub(super) fn serve() -> TestServer {
     let broker =
         Broker::new(NodeId(0), LIMITS, BTreeSet::new(), Arc::default(), tidelog_broker::Effects::system());
     let settings =
         AdminSettings { hosts: ["tidelog.example.com".to_owned()].into(), ..AdminSettings::default() };
-    Served::start(Arc::new(broker), "127.0.0.1", settings)
+    TestServer::start(Arc::new(broker), "127.0.0.1", settings)
 }
 
 /// Pages that do only what all pages of the console do: a form, and a stream that is faster than any reader.
@@ -75,12 +75,13 @@ pub(super) fn clients(broker: &Arc<Broker>) -> Arc<Clients> {
 }
 
 /// A listener that the front-end takes for one on `host`, and its real address. So no test is open to other machines.
-pub(super) fn bound(host: &str) -> (Bound, SocketAddr) {
-    let Bound { listener, address } = Bound::of(TcpListener::bind("127.0.0.1:0").unwrap()).unwrap();
-    (Bound { listener, address: SocketAddr::new(host.parse().unwrap(), address.port()) }, address)
+pub(super) fn bound(host: &str) -> (BoundListener, SocketAddr) {
+    let BoundListener { listener, address } =
+        BoundListener::of(TcpListener::bind("127.0.0.1:0").unwrap()).unwrap();
+    (BoundListener { listener, address: SocketAddr::new(host.parse().unwrap(), address.port()) }, address)
 }
 
-impl Served {
+impl TestServer {
     pub(super) fn start(broker: Arc<Broker>, host: &str, settings: AdminSettings) -> Self {
         let (listener, address) = bound(host);
         let routes = api::router(Purpose::Everything).merge(super::super::console::router()).merge(pages());

@@ -46,14 +46,14 @@ pub(super) async fn submit(client: &Client, page: &str, typed: &[(&str, &str)]) 
     post(client, &filled(&client.get(page).await, typed)).await
 }
 
-pub(super) async fn create(served: &Served, name: &str, partitions: u32) -> Vec<LogId> {
+pub(super) async fn create(served: &TestServer, name: &str, partitions: u32) -> Vec<LogId> {
     let new = NewChannel { name: name.to_owned(), partitions, replicas: None, segment_bytes: None };
     served.broker.channels().create_channel(new).await.unwrap();
     let channel = served.broker.cluster().metadata(Some(&[name.to_owned()])).unwrap().channels.remove(0);
     channel.partitions.iter().map(|partition| partition.log).collect()
 }
 
-async fn commit(served: &Served, group: &str, log: LogId, offset: u64) {
+async fn commit(served: &TestServer, group: &str, log: LogId, offset: u64) {
     let request =
         ConsumerRequest::SetOffsets { name: group.to_owned(), offsets: vec![(log, Offset(offset))] };
     served.broker.consumer_groups().answer(request).await.unwrap();
@@ -80,7 +80,7 @@ async fn events_until(stream: &mut Box<dyn Socket>, wanted: &str) -> String {
 #[tokio::test]
 async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     served
         .set_user(
             "ops",
@@ -171,7 +171,7 @@ async fn the_overview_says_what_is_known_during_recovery_and_without_a_majority(
 #[tokio::test]
 async fn a_form_works_once_and_keeps_what_was_typed_after_an_error() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     served.set_user("ops", "secret", &[("all", "channel:*")]).await;
     let client = served.client().logged_in("ops", "secret").await;
     let refused =
@@ -204,7 +204,7 @@ async fn a_form_works_once_and_keeps_what_was_typed_after_an_error() {
 #[tokio::test]
 async fn settings_change_only_after_a_review_and_only_where_they_were_edited() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     served.set_user("ops", "secret", &[("all", "channel:*")]).await;
 
     let client = served.client().logged_in("ops", "secret").await;
@@ -234,7 +234,7 @@ async fn settings_change_only_after_a_review_and_only_where_they_were_edited() {
 #[tokio::test]
 async fn records_need_a_login_which_leads_back_and_never_to_another_site() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
 
     let log = create(&served, "orders", 1).await[0];
@@ -264,7 +264,7 @@ async fn records_need_a_login_which_leads_back_and_never_to_another_site() {
 #[tokio::test]
 async fn pages_of_several_partitions_show_each_record_once() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
 
     let mut expected = BTreeSet::new();
@@ -299,7 +299,7 @@ async fn pages_of_several_partitions_show_each_record_once() {
 #[tokio::test]
 async fn a_stream_sends_only_changes_and_shares_nothing_between_users() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     served.set_user("eve", "secret", &[("describe", "channel:public")]).await;
     create(&served, "orders", 1).await;
 
@@ -316,7 +316,7 @@ async fn a_stream_sends_only_changes_and_shares_nothing_between_users() {
 #[tokio::test]
 async fn a_tail_continues_at_its_cursor_and_says_what_it_skips() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
 
     let log = create(&served, "orders", 1).await[0];
@@ -338,7 +338,7 @@ async fn a_tail_continues_at_its_cursor_and_says_what_it_skips() {
 #[tokio::test]
 async fn the_records_of_an_open_transaction_appear_only_on_request() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     create(&served, "orders", 1).await;
     begin_transaction(&served.broker, "billing", "orders", "undecided").await;
 
@@ -359,7 +359,7 @@ async fn the_records_of_an_open_transaction_appear_only_on_request() {
 #[tokio::test]
 async fn a_search_reads_all_partitions_and_its_token_fits_no_other_search_or_generation() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let log = create(&served, "orders", 24).await[21];
     served.broker.records().produce(log, batch_of(&["paid-in-full", "open", "paid-late"])).await.unwrap();
     let client = served.client();

@@ -12,8 +12,8 @@ use super::*;
 const RECORDS: &str = "/v1/channels/orders/records";
 
 /// A node on which `shop` and `billing` may read and write the channel `orders`.
-async fn with_two_users(node: &TestNode) -> (Served, Client, Client) {
-    let served = Served::local(node);
+async fn with_two_users(node: &TestNode) -> (TestServer, Client, Client) {
+    let served = TestServer::local(node);
     for user in ["shop", "billing"] {
         served.set_user(user, "secret", &[("read", "channel:orders"), ("write", "channel:orders")]).await;
     }

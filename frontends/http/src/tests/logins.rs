@@ -3,7 +3,7 @@
 use tidelog_broker::test_node::{LIMITS, acl, change_access};
 use tidelog_messages::protocol::AccessRequest;
 
-use super::super::api::routes::{Needs, Route};
+use super::super::api::routes::{RequiredAccess, Route};
 use super::super::logins::LOGINS_PER_USER_MAX;
 use super::*;
 
@@ -35,7 +35,7 @@ async fn beyond_loopback_everything_but_the_health_check_needs_tls_and_a_login()
     );
 
     assert!(without_tls.is_err());
-    let served = Served::open(&node);
+    let served = TestServer::open(&node);
     served.set_user("alice", "secret", &[("describe", "cluster")]).await;
 
     let caller = served.client();
@@ -61,7 +61,7 @@ async fn beyond_loopback_everything_but_the_health_check_needs_tls_and_a_login()
 #[tokio::test]
 async fn on_loopback_only_records_changes_and_users_need_a_login() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     for route in ROUTES.iter().filter(|route| !route.path.ends_with("session")) {
         let is_private = [
             "/records",
@@ -77,7 +77,7 @@ async fn on_loopback_only_records_changes_and_users_need_a_login() {
         .any(|end| route.path.ends_with(end));
 
         let needs_login = route.method != "GET" || is_private;
-        assert_eq!(route.needs == Needs::Acting, needs_login, "{}", route.operation);
+        assert_eq!(route.needs == RequiredAccess::Acting, needs_login, "{}", route.operation);
         let answer = served.client().json(route.method, &path(route), json!({})).await;
         assert_eq!(answer.status == 401, needs_login, "{}: {answer:?}", route.operation);
     }
@@ -91,7 +91,7 @@ async fn an_anonymous_caller_has_the_permissions_of_an_anonymous_kafka_client() 
     let broker = Arc::new(Broker::new(NodeId(0), LIMITS, BTreeSet::new(), Arc::default(), effects));
     broker.attach(node.handle());
 
-    let served = Served::start(
+    let served = TestServer::start(
         broker,
         "127.0.0.1",
         AdminSettings { has_anonymous_clients: true, ..AdminSettings::default() },
@@ -107,7 +107,7 @@ async fn an_anonymous_caller_has_the_permissions_of_an_anonymous_kafka_client() 
 #[tokio::test]
 async fn a_wrong_password_is_answered_like_an_unknown_user_and_changes_nothing() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     served.set_user("alice", "secret", &[("all", "cluster")]).await;
 
     let client = served.client();
@@ -124,7 +124,7 @@ async fn a_wrong_password_is_answered_like_an_unknown_user_and_changes_nothing()
 #[tokio::test]
 async fn a_missing_permission_is_named_and_changes_nothing() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let generation = served.client().ok("POST", "/v1/channels", orders()).await["generation"].clone();
     served.set_user("eve", "secret", &[("describe", "channel:orders")]).await;
 
@@ -170,7 +170,7 @@ async fn a_missing_permission_is_named_and_changes_nothing() {
 #[tokio::test]
 async fn events_name_users_and_permissions_only_after_a_login() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     served.set_user("alice", "secret", &[("describe", "cluster"), ("create", "channel:orders")]).await;
     let alice = served.client().basic("alice", "secret");
     alice.ok("POST", "/v1/channels", orders()).await;
@@ -186,7 +186,7 @@ async fn events_name_users_and_permissions_only_after_a_login() {
 #[tokio::test]
 async fn only_a_reader_of_a_channel_sees_its_chains() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     served.set_user("alice", "secret", &[("describe", "cluster"), ("all", "channel:orders")]).await;
     let alice = served.client().basic("alice", "secret");
     let generation = alice.ok("POST", "/v1/channels", orders()).await["generation"].clone();
@@ -202,7 +202,7 @@ async fn only_a_reader_of_a_channel_sees_its_chains() {
 #[tokio::test]
 async fn a_new_password_and_a_removal_end_sessions_and_their_streams() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     served.set_user("alice", "old", &[("describe", "cluster")]).await;
 
     let browser = served.client().logged_in("alice", "old").await;
@@ -224,7 +224,7 @@ async fn a_new_password_and_a_removal_end_sessions_and_their_streams() {
 #[tokio::test]
 async fn many_logins_of_one_user_end_only_the_oldest_of_this_user() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     let mut first = Vec::new();
     for user in ["alice", "bob"] {
         served.set_user(user, "secret", &[]).await;
@@ -241,7 +241,7 @@ async fn many_logins_of_one_user_end_only_the_oldest_of_this_user() {
 #[tokio::test]
 async fn a_session_expires() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     served.set_user("alice", "secret", &[]).await;
 
     let logins = Logins::lasting(clients(&served.broker), Duration::from_millis(1)).unwrap();
@@ -258,7 +258,7 @@ async fn a_session_expires() {
 #[tokio::test]
 async fn the_readers_of_a_channel_name_users_only_after_a_login() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     served.set_user("ops", "secret", &[("describe", "cluster"), ("describe", "channel:*")]).await;
 
     let generation = console::create(&served, "orders", 1).await[0].generation;

@@ -187,7 +187,7 @@ async fn losses(client: &Client, node: &TestNode) {
     assert!(node.handle().catalogue().losses().all(|loss| loss.acknowledged));
 }
 
-async fn mirrors(served: &Served, node: &TestNode, client: &Client) {
+async fn mirrors(served: &TestServer, node: &TestNode, client: &Client) {
     let sources = Arc::new(SourceFiles::new("no-sources".into()));
     tidelog_mirror::start(Arc::clone(&served.broker), node.handle(), sources);
     assert_eq!(client.get("/v1/mirrors/east").await.status, 404);
@@ -213,7 +213,7 @@ async fn mirrors(served: &Served, node: &TestNode, client: &Client) {
 #[tokio::test]
 async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let client = served.client();
     losses(&client, &node).await;
     channels_and_records(&client).await;
@@ -252,7 +252,7 @@ async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
 #[tokio::test]
 async fn an_old_request_never_hits_a_channel_that_was_created_again() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let client = served.client();
     let old = create(&client, 1).await;
     let preview = client.read("/v1/groups/billing/reset?to=latest&channel=orders").await;
@@ -320,10 +320,10 @@ async fn backups_are_listed_from_the_store_also_if_one_is_damaged() {
         objects.list("").await.unwrap().into_iter().find(|object| object.name.contains("damaged")).unwrap();
     replace_file(&OsStorage, &store.path().join(manifest.name), b"noise").unwrap();
 
-    let served = Served::start(
+    let served = TestServer::start(
         broker,
         "127.0.0.1",
-        AdminSettings { archive_url: Current::new(Some(url)), ..AdminSettings::default() },
+        AdminSettings { archive_url: LiveValue::new(Some(url)), ..AdminSettings::default() },
     );
     let listed = served.client().read("/v1/backups").await;
     let listed = listed["backups"].as_array().unwrap().iter();
@@ -340,7 +340,7 @@ async fn backups_are_listed_from_the_store_also_if_one_is_damaged() {
 #[tokio::test]
 async fn the_verdict_needs_no_majority() {
     let node = TestNode::start_without_quorum().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     assert_eq!(served.client().read("/v1/health").await["level"], "unavailable");
     assert_eq!(served.client().basic("alice", "secret").get("/v1/health").await.refusal(), "503 E2253");
 }

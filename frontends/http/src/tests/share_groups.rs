@@ -12,7 +12,7 @@ use super::*;
 #[tokio::test]
 async fn a_caller_sees_the_queues_and_settings_that_its_permissions_allow() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     let jobs = create(&served, "jobs", 2).await[1];
     let salaries = create(&served, "salaries", 1).await[0];
     served.broker.records().produce(jobs, batch_of(&["a", "b", "c"])).await.unwrap();
@@ -54,7 +54,7 @@ async fn a_caller_sees_the_queues_and_settings_that_its_permissions_allow() {
 #[tokio::test]
 async fn a_reader_of_a_share_group_and_of_its_channel_resets_it() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     let jobs = create(&served, "jobs", 1).await[0];
     served.broker.records().produce(jobs, batch_of(&["a", "b", "c"])).await.unwrap();
     served.broker.queues().subscribe("mailer", "jobs", vec![(jobs, Offset(1))]).await.unwrap();
@@ -85,7 +85,7 @@ async fn a_reader_of_a_share_group_and_of_its_channel_resets_it() {
 #[tokio::test]
 async fn the_console_shows_a_share_group_after_its_reset() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let jobs = create(&served, "jobs", 1).await[0];
     let client = served.client();
     served.broker.records().produce(jobs, batch_of(&["a", "b", "c"])).await.unwrap();
@@ -100,15 +100,15 @@ async fn the_console_shows_a_share_group_after_its_reset() {
 
 const LETTERS: &str = "/v1/share-groups/mailer/dead-letters";
 
-struct Unlimited;
+struct UnlimitedBudget;
 
-impl ResponseBudget for Unlimited {
+impl ResponseBudget for UnlimitedBudget {
     async fn grow(&mut self, _: usize) {}
     fn shrink(&mut self, _: usize) {}
 }
 
 /// Gives the group `mailer` two dead letters in each of the two partitions of `jobs`. Their output is [`HOSTILE`].
-async fn with_dead_letters(served: &Served) -> Vec<LogId> {
+async fn with_dead_letters(served: &TestServer) -> Vec<LogId> {
     create(served, "failed", 1).await;
     let target = [("errors.deadletterqueue.topic.name".to_owned(), Some("failed".to_owned()))];
     served.broker.queues().configure("mailer", target.into(), false).await.unwrap();
@@ -116,7 +116,7 @@ async fn with_dead_letters(served: &Served) -> Vec<LogId> {
 }
 
 /// The same for one more channel.
-async fn add_dead_letters(served: &Served, channel: &str) -> Vec<LogId> {
+async fn add_dead_letters(served: &TestServer, channel: &str) -> Vec<LogId> {
     let logs = create(served, channel, 2).await;
     let queues = served.broker.queues();
     queues.subscribe("mailer", channel, vec![(logs[0], Offset::ZERO)]).await.unwrap();
@@ -131,7 +131,8 @@ async fn add_dead_letters(served: &Served, channel: &str) -> Vec<LogId> {
             acknowledgements: Vec::new(),
         };
 
-        let worker = Worker::with_token(queues.take_native(&request, &mut Unlimited).await.unwrap().0.holder);
+        let worker =
+            Worker::with_token(queues.take_native(&request, &mut UnlimitedBudget).await.unwrap().0.holder);
         let reject = Acknowledgement { first: Offset::ZERO, last: Offset(1), kind: AcknowledgeType::Reject };
         let report = FailureReport {
             message: "no address".to_owned(),
@@ -152,7 +153,7 @@ async fn add_dead_letters(served: &Served, channel: &str) -> Vec<LogId> {
 #[tokio::test]
 async fn the_api_lists_dead_letters_in_pages_and_settles_them_as_far_as_permissions_allow() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     with_dead_letters(&served).await;
     served.set_user("alice", "secret", &[("read", "channel:jobs"), ("read", "group:mailer")]).await;
     served.set_user("ops", "secret", &[("all", "channel:*"), ("all", "group:*")]).await;
@@ -199,7 +200,7 @@ async fn the_api_lists_dead_letters_in_pages_and_settles_them_as_far_as_permissi
 #[tokio::test]
 async fn the_console_shows_the_output_of_dead_letters_as_text_and_discards_one_and_retries_all() {
     let node = TestNode::start().await;
-    let served = Served::anonymous(&node);
+    let served = TestServer::anonymous(&node);
     let generation = with_dead_letters(&served).await[0].generation.get();
     let client = served.client();
 
@@ -227,7 +228,7 @@ async fn the_console_shows_the_output_of_dead_letters_as_text_and_discards_one_a
 #[tokio::test]
 async fn a_queue_that_fails_does_not_keep_the_dead_letters_of_others_from_their_retry() {
     let node = TestNode::start().await;
-    let served = Served::local(&node);
+    let served = TestServer::local(&node);
     let jobs = with_dead_letters(&served).await;
     add_dead_letters(&served, "alerts").await;
     let rules = [("describe", "channel:alerts"), ("read", "channel:jobs"), ("read", "group:mailer")];

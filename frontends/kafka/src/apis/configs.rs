@@ -20,7 +20,7 @@ use super::repetitions::once_each;
 use super::{metadata, node_configs};
 use crate::brokers::serving;
 use crate::connection::Client;
-use crate::errors::{self, Refused};
+use crate::errors::{self, Refusal};
 use tidelog_broker::{
     Broker, BrokerError, DescribedSetting, Setting, SettingChange, SettingSource, ValueType,
 };
@@ -141,7 +141,7 @@ const fn type_number(value_type: ValueType) -> i8 {
 }
 
 /// What the mirror of another tidelog compares. Only a request for this one key gets it, because Kafka has no such settings.
-async fn of_protection(broker: &Broker) -> Result<Vec<DescribeConfigsResourceResult>, Refused> {
+async fn of_protection(broker: &Broker) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
     let (encrypts, revoked) =
         broker.access().protection().await.map_err(|error| errors::of_settings(&error))?;
     let setting = |name: String, value: bool| DescribeConfigsResourceResult {
@@ -157,7 +157,7 @@ async fn of_protection(broker: &Broker) -> Result<Vec<DescribeConfigsResourceRes
 }
 
 /// The settings of this node. An empty name stands for all nodes.
-fn of_broker(client: &Client, name: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refused> {
+fn of_broker(client: &Client, name: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
     let broker = client.broker();
     if !name.is_empty() && name != broker.node().to_string() {
         let message = format!("node {} knows only its own settings, not those of `{name}`", broker.node());
@@ -261,7 +261,7 @@ pub(super) async fn alter(
     let mut responses = Vec::with_capacity(request.resources.len());
     for IncrementalAlterConfigsResource { resource_type, resource_name, configs } in request.resources {
         let configs = once_each("setting", configs, |config| config.name.clone()).into_iter();
-        let changes: Result<BTreeMap<_, _>, Refused> =
+        let changes: Result<BTreeMap<_, _>, Refusal> =
             configs.map(|(config, once)| once.and_then(|()| operation(config))).collect();
         let changed = match changes {
             Ok(changes) => {
@@ -274,7 +274,7 @@ pub(super) async fn alter(
     IncrementalAlterConfigsResponse { responses, ..IncrementalAlterConfigsResponse::default() }
 }
 
-fn operation(config: IncrementalAlterableConfig) -> Result<(String, SettingChange), Refused> {
+fn operation(config: IncrementalAlterableConfig) -> Result<(String, SettingChange), Refusal> {
     let IncrementalAlterableConfig { name, config_operation, value } = config;
     let change = match (config_operation, value) {
         (1, _) => SettingChange::Reset,
@@ -295,7 +295,7 @@ async fn change(
     name: &str,
     mut changes: BTreeMap<String, SettingChange>,
     only_check: bool,
-) -> Result<(), Refused> {
+) -> Result<(), Refusal> {
     if resource_type == GROUP {
         return change_group(broker, name, changes, only_check).await;
     }
@@ -319,7 +319,7 @@ async fn change_group(
     name: &str,
     changes: BTreeMap<String, SettingChange>,
     only_check: bool,
-) -> Result<(), Refused> {
+) -> Result<(), Refusal> {
     let value = |(name, change)| match change {
         SettingChange::Set(value) => Ok((name, Some(value))),
         SettingChange::Reset => Ok((name, None)),
@@ -341,7 +341,7 @@ async fn change_group(
 fn response(
     resource_type: i8,
     resource_name: String,
-    changed: Result<(), Refused>,
+    changed: Result<(), Refusal>,
 ) -> AlterConfigsResourceResponse {
     let (error_code, error_message) = errors::fields(changed);
     AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }

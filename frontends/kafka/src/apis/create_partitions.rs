@@ -10,7 +10,7 @@ use tidelog_wire::lengths::wide;
 
 use super::create_topics::{check_assigned, nodes};
 use super::repetitions::once_each;
-use crate::errors::{self, Refused};
+use crate::errors::{self, Refusal};
 
 pub(super) async fn answer(broker: &Broker, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
     let mut results = Vec::with_capacity(request.topics.len());
@@ -32,7 +32,7 @@ async fn add_to_one(
     broker: &Broker,
     topic: &CreatePartitionsTopic,
     only_check: bool,
-) -> Result<Vec<Share>, Refused> {
+) -> Result<Vec<Share>, Refusal> {
     let refused = |error: BrokerError| errors::of_cluster(&error);
     broker.check(Operation::Alter, ResourceKind::Channel, &topic.name).map_err(refused)?;
     let found = broker.cluster().metadata(Some(std::slice::from_ref(&topic.name))).map_err(refused)?;

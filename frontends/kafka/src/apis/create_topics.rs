@@ -19,13 +19,13 @@ use tidelog_wire::lengths::wide;
 use super::configs;
 use super::repetitions::once_each;
 use crate::KafkaSettings;
-use crate::errors::{self, Refused};
+use crate::errors::{self, Refusal};
 
 /// A channel has 1, 3 or 5 replicas.
 const REPLICAS_MAX: i16 = 5;
 
 /// A topic that may be created.
-type Checked = (NewChannel, NewSettings);
+type CheckedTopic = (NewChannel, NewSettings);
 
 pub(super) async fn answer(
     broker: &Arc<Broker>,
@@ -33,7 +33,7 @@ pub(super) async fn answer(
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let nodes = nodes(broker);
-    let checked: Vec<(String, Result<Checked, Refused>)> =
+    let checked: Vec<(String, Result<CheckedTopic, Refusal>)> =
         once_each("topic", request.topics, |topic| topic.name.clone())
             .into_iter()
             .map(|(topic, once)| {
@@ -41,8 +41,8 @@ pub(super) async fn answer(
             })
             .collect();
 
-    let valid: Vec<&Checked> = checked.iter().filter_map(|(_, new)| new.as_ref().ok()).collect();
-    let created: Vec<Result<CreatedChannel, Refused>> =
+    let valid: Vec<&CheckedTopic> = checked.iter().filter_map(|(_, new)| new.as_ref().ok()).collect();
+    let created: Vec<Result<CreatedChannel, Refusal>> =
         if request.validate_only { check_all(broker, &valid) } else { create_all(broker, &valid).await };
     let mut created = created.into_iter();
     let topics = checked.into_iter().map(|(name, new)| {
@@ -59,7 +59,7 @@ pub(super) async fn answer(
     CreateTopicsResponse { topics: topics.collect(), ..CreateTopicsResponse::default() }
 }
 
-fn no_result<T>() -> Result<T, Refused> {
+fn no_result<T>() -> Result<T, Refusal> {
     Err((ErrorCode::UNKNOWN_SERVER_ERROR, "the topic has no result".to_owned()))
 }
 
@@ -70,7 +70,7 @@ pub(super) fn nodes(broker: &Broker) -> BTreeSet<i32> {
 }
 
 /// Validates the topics. If they exceed the share of the client together, all are refused.
-pub(super) fn check_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<CreatedChannel, Refused>> {
+pub(super) fn check_all(broker: &Broker, new: &[&CheckedTopic]) -> Vec<Result<CreatedChannel, Refusal>> {
     let results: Vec<_> = new.iter().map(|(new, _)| only_check(broker, &new.name)).collect();
     let possible = new.iter().zip(&results).filter(|(_, result)| result.is_ok());
     let partitions = possible.clone().map(|((new, _), _)| u64::from(new.partitions)).sum();
@@ -82,7 +82,7 @@ pub(super) fn check_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<Created
         .collect()
 }
 
-fn only_check(broker: &Broker, name: &str) -> Result<CreatedChannel, Refused> {
+fn only_check(broker: &Broker, name: &str) -> Result<CreatedChannel, Refusal> {
     broker.channels().check_creation(name).map_err(|error| errors::of_cluster(&error))?;
     match broker.channels().find_log(ChannelRef::Name(name), 0, Operation::Describe) {
         Ok(_) => Err(errors::of_cluster(&BrokerError::ChannelExists { name: name.to_owned() })),
@@ -92,13 +92,13 @@ fn only_check(broker: &Broker, name: &str) -> Result<CreatedChannel, Refused> {
 
 /// Creates the topics with one command for all that have the same settings. Returns the results in
 /// order.
-async fn create_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<CreatedChannel, Refused>> {
+async fn create_all(broker: &Broker, new: &[&CheckedTopic]) -> Vec<Result<CreatedChannel, Refusal>> {
     let mut by_settings: BTreeMap<&NewSettings, Vec<usize>> = BTreeMap::new();
     for (place, (_, settings)) in new.iter().enumerate() {
         by_settings.entry(settings).or_default().push(place);
     }
 
-    let mut results: BTreeMap<usize, Result<CreatedChannel, Refused>> = BTreeMap::new();
+    let mut results: BTreeMap<usize, Result<CreatedChannel, Refusal>> = BTreeMap::new();
     for (settings, places) in by_settings {
         for places in places.chunks(CHANNELS_PER_REQUEST_MAX) {
             let channels = places.iter().filter_map(|place| new.get(*place)).map(|(new, _)| new.clone());
@@ -150,7 +150,7 @@ fn check(
     topic: CreatableTopic,
     nodes: &BTreeSet<i32>,
     node_settings: &KafkaSettings,
-) -> Result<Checked, Refused> {
+) -> Result<CheckedTopic, Refusal> {
     if !Channels::is_channel_name(&topic.name) {
         let message = "1 to 249 letters, digits, `.`, `_` and `-` are allowed, but not `.` or `..`";
         return Err((ErrorCode::INVALID_TOPIC_EXCEPTION, message.to_owned()));
@@ -195,7 +195,7 @@ pub(super) fn check_replicas(
     asked: i16,
     nodes: usize,
     settings: &KafkaSettings,
-) -> Result<Option<u32>, Refused> {
+) -> Result<Option<u32>, Refusal> {
     let refused = |what: String| {
         let message = format!("{what}: a topic has 1, 3 or 5, and the cluster has {nodes} nodes");
         Err((ErrorCode::INVALID_REPLICATION_FACTOR, message))
@@ -222,7 +222,7 @@ pub(super) fn check_assigned<'a>(
     is_complete: bool,
     mut assigned: impl Iterator<Item = &'a [i32]>,
     nodes: &BTreeSet<i32>,
-) -> Result<i16, Refused> {
+) -> Result<i16, Refusal> {
     let is_all = |replicas: &[i32]| {
         replicas.len() == nodes.len() && replicas.iter().collect::<BTreeSet<_>>() == nodes.iter().collect()
     };

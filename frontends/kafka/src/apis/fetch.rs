@@ -23,7 +23,8 @@ use crate::errors;
 use crate::partitions::{check_epoch, isolation, offset, topic_ref};
 use crate::sessions::{self, Ends, FAILED_MAX, Key, Session, Topic};
 use tidelog_broker::{
-    Broker, BrokerError, FetchLimits, Fetched, FoundChannel, Isolation, LogFetch, ReadFrom, Source,
+    Broker, BrokerError, FetchLimits, FetchPosition, FetchedBatches, FoundChannel, Isolation, LogFetch,
+    Source,
 };
 use tidelog_server::session::ResponseBudget;
 
@@ -47,7 +48,7 @@ struct Fetcher<'a> {
 }
 
 /// What the node knows of a partition before it reads.
-enum Asked {
+enum PartitionPlan {
     /// Read from here.
     Read(LogFetch),
     /// Answer this.
@@ -55,7 +56,7 @@ enum Asked {
 }
 
 /// The answer for a partition, and its log and next offset if it was read without an error.
-type Read = (Key, Option<(LogId, Offset)>, PartitionData);
+type PartitionRead = (Key, Option<(LogId, Offset)>, PartitionData);
 
 /// Waits for records, and returns the response with the budget for its batches.
 pub(super) async fn answer(
@@ -158,7 +159,7 @@ async fn read_changes(
     session: &mut Session,
     limits: FetchLimits,
     budget: &mut ResponseBudget,
-) -> Vec<Read> {
+) -> Vec<PartitionRead> {
     session.watch.begin_wait(if limits.bytes_min == 0 { Duration::ZERO } else { limits.wait });
     loop {
         // This does not wait for new records, but it does wait for the archive.
@@ -194,7 +195,7 @@ async fn read_changes(
 }
 
 /// Keeps the order of the partitions.
-fn by_topic(found: Vec<Read>) -> Vec<FetchableTopicResponse> {
+fn by_topic(found: Vec<PartitionRead>) -> Vec<FetchableTopicResponse> {
     let mut topics: Vec<FetchableTopicResponse> = Vec::new();
     for (Key { topic: Topic { name: topic, id: topic_id }, partition }, _, data) in found {
         let data = PartitionData { partition_index: partition, ..data };
@@ -211,7 +212,11 @@ fn by_topic(found: Vec<Read>) -> Vec<FetchableTopicResponse> {
 }
 
 /// Answers for each partition of the request: with what was `found`, or with the ends that the session knows.
-fn with_idle(request: &FetchRequest, session: &Session, found: Vec<Read>) -> Vec<FetchableTopicResponse> {
+fn with_idle(
+    request: &FetchRequest,
+    session: &Session,
+    found: Vec<PartitionRead>,
+) -> Vec<FetchableTopicResponse> {
     let mut by_topic: BTreeMap<Topic, BTreeMap<i32, PartitionData>> = BTreeMap::new();
     for (key, _, data) in found {
         by_topic.entry(key.topic).or_default().insert(key.partition, data);
@@ -242,9 +247,9 @@ async fn read(
     partitions: Vec<(Key, FetchPartition)>,
     mut limits: FetchLimits,
     budget: &mut ResponseBudget,
-) -> Vec<Read> {
+) -> Vec<PartitionRead> {
     let Fetcher { client, version, .. } = fetcher;
-    let mut data: Vec<Read> = Vec::with_capacity(partitions.len());
+    let mut data: Vec<PartitionRead> = Vec::with_capacity(partitions.len());
     let mut places = Vec::with_capacity(partitions.len());
     let starts = starts(client.broker(), version, &partitions);
     let mut sources = sources(fetcher, &starts).await.into_iter();
@@ -254,12 +259,12 @@ async fn read(
             Ok(start) => resolve(fetcher, start, sources.next().unwrap_or(Source::Leader), &partition).await,
             Err(error_code) => Err(error_code),
         };
-        match asked.unwrap_or_else(|error_code| Asked::Answered(failed(error_code))) {
-            Asked::Read(fetch) => {
+        match asked.unwrap_or_else(|error_code| PartitionPlan::Answered(failed(error_code))) {
+            PartitionPlan::Read(fetch) => {
                 places.push((place, fetch, partition.current_leader_epoch));
                 data.push((key, None, PartitionData::default()));
             }
-            Asked::Answered(known) => {
+            PartitionPlan::Answered(known) => {
                 // An error or a referral is answered at once.
                 limits.wait = Duration::ZERO;
                 data.push((key, None, known));
@@ -318,7 +323,7 @@ fn starts(
     broker: &Broker,
     version: i16,
     partitions: &[(Key, FetchPartition)],
-) -> Vec<Result<ReadFrom, ErrorCode>> {
+) -> Vec<Result<FetchPosition, ErrorCode>> {
     let mut starts = Vec::with_capacity(partitions.len());
     // The partitions of a topic follow each other.
     for topic in partitions.chunk_by(|(one, _), (next, _)| one.topic == next.topic) {
@@ -330,26 +335,30 @@ fn starts(
     starts
 }
 
-fn start(version: i16, channel: &FoundChannel, partition: &FetchPartition) -> Result<ReadFrom, ErrorCode> {
+fn start(
+    version: i16,
+    channel: &FoundChannel,
+    partition: &FetchPartition,
+) -> Result<FetchPosition, ErrorCode> {
     let log = channel.log(partition.partition);
     let log = log.map_err(|error| errors::of_read(&error, version >= NOT_AVAILABLE_FROM))?;
     check_epoch(channel.leader_epoch(log.partition), partition.current_leader_epoch)?;
     let offset =
         u64::try_from(partition.fetch_offset).map(Offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?;
     let last_epoch = (partition.last_fetched_epoch >= 0).then_some(LeaderEpoch(partition.last_fetched_epoch));
-    Ok(ReadFrom { log, offset, last_epoch })
+    Ok(FetchPosition { log, offset, last_epoch })
 }
 
 /// The replica for each start that is no error. Empty for a consumer without a zone.
 async fn sources(
     Fetcher { client, rack, isolation, .. }: Fetcher<'_>,
-    starts: &[Result<ReadFrom, ErrorCode>],
+    starts: &[Result<FetchPosition, ErrorCode>],
 ) -> Vec<Source> {
     if rack.is_empty() {
         return Vec::new();
     }
 
-    let reads: Vec<ReadFrom> = starts.iter().flatten().copied().collect();
+    let reads: Vec<FetchPosition> = starts.iter().flatten().copied().collect();
     let has_address = |node| address_of(client, node).is_some();
     client
         .zone_reads
@@ -361,37 +370,50 @@ async fn sources(
 
 async fn resolve(
     Fetcher { client, isolation, .. }: Fetcher<'_>,
-    start: ReadFrom,
+    start: FetchPosition,
     source: Source,
     partition: &FetchPartition,
-) -> Result<Asked, ErrorCode> {
+) -> Result<PartitionPlan, ErrorCode> {
     let any_replica = source == Source::ThisFollower;
     if !any_replica {
         let diverged = diverging(client.broker(), start).await;
         if let Some(diverging_epoch) = diverged.map_err(|error| errors::of_read(&error, true))? {
-            return Ok(Asked::Answered(PartitionData { diverging_epoch, ..PartitionData::default() }));
+            return Ok(PartitionPlan::Answered(PartitionData {
+                diverging_epoch,
+                ..PartitionData::default()
+            }));
         }
     }
     if let Source::OtherFollower { node, log_start, last_stable_offset, high_watermark } = source
         && let Ok(preferred_read_replica) = i32::try_from(node.get())
     {
         let ends = Ends::of(log_start, last_stable_offset, high_watermark);
-        return Ok(Asked::Answered(PartitionData { preferred_read_replica, ..without_records(ends) }));
+        return Ok(PartitionPlan::Answered(PartitionData {
+            preferred_read_replica,
+            ..without_records(ends)
+        }));
     }
 
     let bytes_max = usize::try_from(partition.partition_max_bytes).unwrap_or(0);
-    Ok(Asked::Read(LogFetch { log: start.log, offset: start.offset, bytes_max, any_replica, isolation }))
+    Ok(PartitionPlan::Read(LogFetch {
+        log: start.log,
+        offset: start.offset,
+        bytes_max,
+        any_replica,
+        isolation,
+    }))
 }
 
 /// Where the client's log and this one part, if they do.
-async fn diverging(broker: &Broker, start: ReadFrom) -> Result<Option<EpochEndOffset>, BrokerError> {
-    let ReadFrom { log, offset: from, last_epoch: Some(last_epoch) } = start else { return Ok(None) };
+async fn diverging(broker: &Broker, start: FetchPosition) -> Result<Option<EpochEndOffset>, BrokerError> {
+    let FetchPosition { log, offset: from, last_epoch: Some(last_epoch) } = start else { return Ok(None) };
     let parts = broker.records().divergence(log, from, last_epoch).await?;
     Ok(parts.map(|(epoch, end)| EpochEndOffset { epoch: epoch.get(), end_offset: offset(end.get()) }))
 }
 
-fn found(fetched: Fetched, from: Offset, isolation: Isolation) -> PartitionData {
-    let Fetched { log_start, last_stable_offset, high_watermark, next_offset, mut batches, .. } = fetched;
+fn found(fetched: FetchedBatches, from: Offset, isolation: Isolation) -> PartitionData {
+    let FetchedBatches { log_start, last_stable_offset, high_watermark, next_offset, mut batches, .. } =
+        fetched;
     // Compaction removes old commits, also the one before an open transaction.
     if isolation == Isolation::Committed && batches.is_empty() && (log_start..next_offset).contains(&from) {
         batches.push(instead_of_removed(offset(next_offset.get()) - 1));
@@ -419,7 +441,7 @@ mod tests {
     #[test]
     fn a_reader_of_committed_records_passes_removed_offsets_before_the_last_stable_one() {
         let sent = |from| {
-            let fetched = Fetched {
+            let fetched = FetchedBatches {
                 log_start: Offset(0),
                 last_stable_offset: Offset(3),
                 high_watermark: Offset(4),

@@ -5,7 +5,7 @@ use tidelog_messages::kafka::{ErrorCode, InitProducerIdRequest, InitProducerIdRe
 use tidelog_wire::ids::ProducerId;
 
 use super::transactions::run;
-use crate::errors::{self, Knows};
+use crate::errors::{self, KnownCodes};
 
 /// First version with [`ErrorCode::PRODUCER_FENCED`].
 const FENCED_FROM: i16 = 4;
@@ -18,7 +18,7 @@ pub(super) async fn answer(
     let Some(id) = &request.transactional_id else { return idempotent(broker).await };
     // A new producer of @platformatic/kafka names the id 0, which no producer has.
     let named = (request.producer_id > 0).then(|| run(request.producer_id, request.producer_epoch));
-    let knows = Knows { fenced: version >= FENCED_FROM, abortable: false };
+    let knows = KnownCodes { fenced: version >= FENCED_FROM, abortable: false };
     let begun = broker.transactions().init(id, request.transaction_timeout_ms, named).await;
 
     match begun.map_err(|error| errors::of_coordinator(&error, knows)) {

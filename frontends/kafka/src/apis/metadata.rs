@@ -23,7 +23,7 @@ use crate::{KafkaSettings, errors};
 
 /// The name of a topic that a client asks about. The error is the answer for a topic that this node does not know, or
 /// that the client may not see.
-type Asked = Result<String, MetadataResponseTopic>;
+type RequestedTopic = Result<String, MetadataResponseTopic>;
 
 pub(super) async fn answer(client: &Client, version: i16, request: MetadataRequest) -> MetadataResponse {
     let broker = client.broker();
@@ -37,7 +37,7 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
 
     // A topic or a permission may have been added a moment ago.
     let is_certain = topics.iter().flatten().all(is_shown) || broker.catch_up_catalogue().await;
-    let asked: Option<Vec<Asked>> =
+    let asked: Option<Vec<RequestedTopic>> =
         topics.map(|topics| topics.into_iter().map(|topic| find(broker, topic)).collect());
     let names: Option<Vec<String>> = asked.as_ref().map(|asked| asked.iter().flatten().cloned().collect());
     let wants = request.allow_auto_topic_creation;
@@ -107,7 +107,7 @@ fn retried(topic: MetadataResponseTopic) -> MetadataResponseTopic {
 }
 
 /// Finds the name of a topic that the client may see.
-fn find(broker: &Broker, topic: MetadataRequestTopic) -> Asked {
+fn find(broker: &Broker, topic: MetadataRequestTopic) -> RequestedTopic {
     let unknown = |error_code, name| {
         Err(MetadataResponseTopic {
             error_code,
@@ -150,7 +150,7 @@ fn by_name(found: &MetadataInfo) -> BTreeMap<&str, &ChannelInfo> {
 }
 
 /// Names with the reason why there is no such topic.
-type Failed = Vec<(String, ErrorCode)>;
+type TopicErrors = Vec<(String, ErrorCode)>;
 
 /// Finds the topics, after creating the missing ones if the client `wants` that and the node creates
 /// topics.
@@ -159,7 +159,7 @@ async fn look(
     names: Option<&[String]>,
     wants: bool,
     settings: &KafkaSettings,
-) -> Result<(MetadataInfo, Failed), BrokerError> {
+) -> Result<(MetadataInfo, TopicErrors), BrokerError> {
     let found = broker.cluster().metadata(names)?;
     let known = by_name(&found);
     let is_missing = |name: &&String| !known.contains_key(name.as_str());

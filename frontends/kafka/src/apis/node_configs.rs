@@ -45,10 +45,10 @@ pub(super) fn defaults(client: &Client) -> Result<Vec<(&'static str, DescribedSe
 }
 
 /// The name of a setting, its type and its value.
-type Fixed = (&'static str, ValueType, Option<String>);
+type FixedSetting = (&'static str, ValueType, Option<String>);
 
 /// The other settings.
-pub(super) fn fixed(client: &Client) -> Result<Vec<Fixed>, BrokerError> {
+pub(super) fn fixed(client: &Client) -> Result<Vec<FixedSetting>, BrokerError> {
     use ValueType::{Boolean, Int, List};
 
     let broker = client.broker();

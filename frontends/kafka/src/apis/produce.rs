@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tidelog_broker::{Broker, BrokerError, InTransaction, Later, PartitionBatch, Produced};
+use tidelog_broker::{BoxedFuture, Broker, BrokerError, PartitionBatch, ProduceOutcome, TransactionContext};
 use tidelog_messages::kafka::{
     BatchIndexAndErrorMessage, ErrorCode, MIRROR_CLIENT_ID, PartitionProduceData, PartitionProduceResponse,
     ProduceRequest, ProduceResponse, RequestHeader, TopicProduceData, TopicProduceResponse,
@@ -15,7 +15,7 @@ use tidelog_wire::batch::{BatchHeader, Codec, HEADER_BYTES, MAGIC};
 use super::transactions::protocol;
 use crate::brokers::{endpoints, leader_hint};
 use crate::connection::Client;
-use crate::errors::{self, Knows};
+use crate::errors::{self, KnownCodes};
 use crate::partitions::{offset, topic_ref};
 
 /// `acks` of a client that wants no answer.
@@ -35,7 +35,7 @@ const CODEC_MASK: u8 = 0b0111;
 
 /// What the error codes of a request depend on.
 #[derive(Clone, Copy)]
-struct Asked {
+struct RequestContext {
     version: i16,
     has_transactional_id: bool,
 }
@@ -47,7 +47,7 @@ pub(super) async fn begin(
     header: &RequestHeader,
     request: ProduceRequest,
     forwards: bool,
-) -> Later<ProduceResponse> {
+) -> BoxedFuture<ProduceResponse> {
     let version = header.version;
     // Any client may take this id. That gives it nothing, because it could also leave out its conditions.
     let is_copy = header.client_id.as_deref() == Some(MIRROR_CLIENT_ID);
@@ -79,10 +79,10 @@ pub(super) async fn begin(
 
     let transaction = transactional_id
         .as_deref()
-        .map(|id| InTransaction { id, protocol: protocol(version, NEW_TRANSACTIONS_FROM) });
+        .map(|id| TransactionContext { id, protocol: protocol(version, NEW_TRANSACTIONS_FROM) });
     let produced = client.pipeline.produce(transaction, batches, within.unwrap_or(Duration::MAX)).await;
     let client = Arc::clone(client);
-    let asked = Asked { version, has_transactional_id: transaction.is_some() };
+    let asked = RequestContext { version, has_transactional_id: transaction.is_some() };
     Box::pin(async move {
         let mut produced = produced.await;
         if forwards {
@@ -110,7 +110,7 @@ pub(super) async fn begin(
     })
 }
 
-async fn forward(client: &Client, topics: &[TopicProduceData], produced: &mut [Produced]) {
+async fn forward(client: &Client, topics: &[TopicProduceData], produced: &mut [ProduceOutcome]) {
     let mut results = produced.iter_mut();
     for topic in topics {
         for (data, result) in topic.partition_data.iter().zip(&mut results) {
@@ -124,14 +124,14 @@ async fn forward(client: &Client, topics: &[TopicProduceData], produced: &mut [P
 /// `stamps` remembers for one topic whether its records get the time of their append.
 fn answer(
     broker: &Broker,
-    asked: Asked,
+    asked: RequestContext,
     stamps: &mut Option<bool>,
     data: PartitionProduceData,
-    produced: Produced,
+    produced: ProduceOutcome,
 ) -> PartitionProduceResponse {
     let index = data.index;
     let records = data.records.unwrap_or_default();
-    let Produced { log, result, is_behind } = produced;
+    let ProduceOutcome { log, result, is_behind } = produced;
     let Some(acknowledged) = result else {
         let error_code = ErrorCode::REQUEST_TIMED_OUT;
         return PartitionProduceResponse { index, error_code, ..PartitionProduceResponse::default() };
@@ -154,7 +154,7 @@ fn answer(
             error_code: code(&error, asked, &records, is_behind),
             current_leader: leader_hint(broker, log, &error),
             record_errors: record_errors(&error),
-            error_message: Some(error.to_string()),
+            error_message: Some(broker.with_channel_names(&error.to_string())),
             ..PartitionProduceResponse::default()
         },
     }
@@ -174,12 +174,12 @@ fn record_errors(error: &BrokerError) -> Vec<BatchIndexAndErrorMessage> {
 /// The code for a batch that was refused. Clients handle old formats and unknown codecs differently
 /// from other invalid batches.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other errors do not depend on the batch")]
-fn code(error: &BrokerError, asked: Asked, records: &[u8], is_behind: bool) -> ErrorCode {
-    let Asked { version, has_transactional_id } = asked;
+fn code(error: &BrokerError, asked: RequestContext, records: &[u8], is_behind: bool) -> ErrorCode {
+    let RequestContext { version, has_transactional_id } = asked;
     let is_transactional = |header: BatchHeader| header.is_transactional() && !header.is_control();
     match error {
         BrokerError::Transaction(refusal) => {
-            let knows = Knows { fenced: false, abortable: version >= ABORTABLE_FROM };
+            let knows = KnownCodes { fenced: false, abortable: version >= ABORTABLE_FROM };
             errors::of_transaction(*refusal, knows, ErrorCode::NOT_ENOUGH_REPLICAS)
         }
         BrokerError::InvalidBatch { .. }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use tidelog_messages::kafka::ErrorCode;
 
-use crate::errors::Refused;
+use crate::errors::Refusal;
 
 /// Returns the first item with each key, in order. It has a refusal if another item has the same key. `kind` says what the
 /// items are.
@@ -14,7 +14,7 @@ pub(super) fn once_each<T, K: Ord>(
     kind: &str,
     items: Vec<T>,
     key: impl Fn(&T) -> K,
-) -> Vec<(T, Result<(), Refused>)> {
+) -> Vec<(T, Result<(), Refusal>)> {
     let mut uses: BTreeMap<K, usize> = BTreeMap::new();
     for item in &items {
         *uses.entry(key(item)).or_default() += 1;
@@ -37,7 +37,7 @@ mod tests {
     #[test]
     fn a_topic_that_is_named_twice_is_refused_once() {
         let asked = once_each("topic", vec!["orders", "bills", "orders"], |name| *name);
-        let code = |refused: Refused| refused.0;
+        let code = |refused: Refusal| refused.0;
         let found: Vec<_> = asked.into_iter().map(|(name, once)| (name, once.map_err(code))).collect();
         assert_eq!(found, [("orders", Err(ErrorCode::INVALID_REQUEST)), ("bills", Ok(()))]);
     }

@@ -14,7 +14,7 @@ use tidelog_messages::kafka::{
 
 use super::authorized;
 use crate::connection::Client;
-use crate::errors::{Refused, of_share_group, refusal};
+use crate::errors::{Refusal, of_share_group, refusal};
 
 /// The answer to a request that has failed waits this long, because some clients repeat it at once.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
@@ -95,6 +95,6 @@ async fn describe(broker: &Broker, request: ShareGroupDescribeRequest) -> ShareG
     ShareGroupDescribeResponse { groups, ..ShareGroupDescribeResponse::default() }
 }
 
-fn unknown_group(name: &str) -> Refused {
+fn unknown_group(name: &str) -> Refusal {
     (ErrorCode::GROUP_ID_NOT_FOUND, format!("there is no share group `{name}`"))
 }

@@ -18,7 +18,7 @@ use tidelog_messages::kafka::{
 use tidelog_wire::ids::{ProducerEpoch, ProducerId};
 use tidelog_wire::records::TransactionEnd;
 
-use crate::errors::{self, Knows};
+use crate::errors::{self, KnownCodes};
 
 /// Kafka's name of the feature, and its level with the protocol of KIP-890.
 const FEATURE: (&str, i16) = ("transaction.version", 2);
@@ -67,8 +67,8 @@ pub(super) const fn run(producer_id: i64, epoch: i16) -> ProducerEpoch {
     ProducerEpoch { id: ProducerId(producer_id), epoch }
 }
 
-const fn knows(version: i16) -> Knows {
-    Knows { fenced: version >= FENCED_FROM, abortable: version >= ABORTABLE_FROM }
+const fn knows(version: i16) -> KnownCodes {
+    KnownCodes { fenced: version >= FENCED_FROM, abortable: version >= ABORTABLE_FROM }
 }
 
 async fn add_offsets(
@@ -94,7 +94,7 @@ async fn end(
     let id = request.transactional_id.as_str();
     let producer = run(request.producer_id, request.producer_epoch);
     let end = if request.committed { TransactionEnd::Committed } else { TransactionEnd::Aborted };
-    let knows = if seeded!(FencedAsOldEpoch) { Knows::default() } else { knows(version) };
+    let knows = if seeded!(FencedAsOldEpoch) { KnownCodes::default() } else { knows(version) };
     match broker.transactions().end(session, id, producer, end, protocol(version, NEW_FROM)).await {
         Ok(next) => EndTxnResponse {
             producer_id: next.id.get(),

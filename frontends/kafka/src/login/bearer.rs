@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_broker::{Broker, Later};
+use tidelog_broker::{BoxedFuture, Broker};
 use tidelog_messages::kafka::{
     ApiKey, Request, RequestHeader, Response, SaslAuthenticateResponse, decode_header, decode_request,
     encode_response_parts,
@@ -22,8 +22,8 @@ use tidelog_messages::kafka::{
 use tidelog_messages::protocol::{TokenError, TokenLogin};
 use tokio::time::Instant;
 
-use super::{Denied, Login, Mechanism, refused};
-use crate::connection::{Broken, End, Reply};
+use super::{Login, LoginDenial, Mechanism, refused};
+use crate::connection::{CloseReason, End, Reply};
 use tidelog_server::tokens::TOKEN_SESSION_MAX;
 
 /// kafkajs logs in before each request in the last 10 s of a session.
@@ -43,7 +43,7 @@ pub(crate) struct TokenSession {
 }
 
 /// What a session does with a request that the APIs do not get.
-pub(crate) struct Intercepted {
+pub(crate) struct Interception {
     pub(crate) answer: Option<(ApiKey, Vec<Bytes>)>,
     /// The connection ends after all its answers.
     pub(crate) end: Option<End>,
@@ -74,14 +74,14 @@ impl TokenSession {
     }
 
     /// A fetch begins when its answer is next. Without this limit, a pile of them would read new records for hours.
-    pub(crate) fn limit(&self, api: ApiKey, reply: Later<Reply>) -> Later<Reply> {
+    pub(crate) fn limit(&self, api: ApiKey, reply: BoxedFuture<Reply>) -> BoxedFuture<Reply> {
         if api != ApiKey::Fetch && api != ApiKey::ShareFetch {
             return reply;
         }
 
         let latest = self.ends + FETCH_LATE_MAX;
         Box::pin(async move {
-            if Instant::now() > latest { Reply::Close(Broken::SessionExpired) } else { reply.await }
+            if Instant::now() > latest { Reply::Close(CloseReason::SessionExpired) } else { reply.await }
         })
     }
 
@@ -91,14 +91,14 @@ impl TokenSession {
     }
 
     /// Takes a step of a new login, or ends the connection. `broker` is that of the client.
-    pub(crate) async fn intercept(&mut self, broker: &Broker, frame: Bytes) -> Intercepted {
+    pub(crate) async fn intercept(&mut self, broker: &Broker, frame: Bytes) -> Interception {
         match self.step(broker, frame).await {
             Ok((header, response, denied)) => {
                 let parts =
                     encode_response_parts(header.api, header.version, header.correlation_id, &response);
-                Intercepted { answer: Some((header.api, parts)), end: denied.map(End::Denied) }
+                Interception { answer: Some((header.api, parts)), end: denied.map(End::Denied) }
             }
-            Err(broken) => Intercepted { answer: None, end: Some(broken.into()) },
+            Err(broken) => Interception { answer: None, end: Some(broken.into()) },
         }
     }
 
@@ -106,7 +106,7 @@ impl TokenSession {
         &mut self,
         broker: &Broker,
         frame: Bytes,
-    ) -> Result<(RequestHeader, Response, Option<Denied>), Broken> {
+    ) -> Result<(RequestHeader, Response, Option<LoginDenial>), CloseReason> {
         let header = decode_header(&frame)?;
         let request = decode_request(frame)?;
         if let Request::SaslHandshake(request) = request {
@@ -119,7 +119,7 @@ impl TokenSession {
             ));
         }
 
-        let Request::SaslAuthenticate(request) = request else { return Err(Broken::SessionExpired) };
+        let Request::SaslAuthenticate(request) = request else { return Err(CloseReason::SessionExpired) };
         let denied = match authenticate(broker, &request.auth_bytes.0).await? {
             Ok(_) if matches!(self.next, Login::Begun) => misuse("a token without a handshake"),
             Ok(login) if login.user != self.user => {
@@ -143,20 +143,20 @@ fn is_of_login(frame: &[u8]) -> bool {
 }
 
 /// Fails if the node can judge no token. Call it before the answer to the handshake.
-pub(super) async fn check_keys(broker: &Broker) -> Result<(), Broken> {
+pub(super) async fn check_keys(broker: &Broker) -> Result<(), CloseReason> {
     let Some(tokens) = broker.access().tokens() else { return Ok(()) };
     if tokens.has_keys().await {
         return Ok(());
     }
     broker.counts().tokens_undecided.inc();
-    Err(Broken::Undecided("this node has no key of the OIDC provider".to_owned()))
+    Err(CloseReason::Undecided("this node has no key of the OIDC provider".to_owned()))
 }
 
 /// Judges the only message of the mechanism. Fails if the node cannot decide.
 pub(super) async fn authenticate(
     broker: &Broker,
     message: &[u8],
-) -> Result<Result<TokenLogin, Denied>, Broken> {
+) -> Result<Result<TokenLogin, LoginDenial>, CloseReason> {
     let Some((identity, token)) = parse(message) else {
         return Ok(Err(misuse("a message without `auth=Bearer`")));
     };
@@ -169,8 +169,8 @@ pub(super) async fn authenticate(
     match broker.access().log_in_with_token(token).await {
         Ok(login) if is_own(&login.user) => Ok(Ok(login)),
         Ok(_) => Ok(Err(misuse("an authorization id of another user"))),
-        Err(TokenError::Refused(reason)) => Ok(Err(Denied::Token(reason.message))),
-        Err(TokenError::Undecided(cause)) => Err(Broken::Undecided(cause.message)),
+        Err(TokenError::Refused(reason)) => Ok(Err(LoginDenial::Token(reason.message))),
+        Err(TokenError::Undecided(cause)) => Err(CloseReason::Undecided(cause.message)),
     }
 }
 
@@ -186,8 +186,8 @@ fn lifetime(login: &TokenLogin) -> Duration {
     Duration::from_millis(login.valid_ms).clamp(SESSION_MIN, TOKEN_SESSION_MAX)
 }
 
-fn misuse(found: &str) -> Denied {
-    Denied::Token(format!(
+fn misuse(found: &str) -> LoginDenial {
+    LoginDenial::Token(format!(
         "E2731 the client has sent {found}; log in as the user of the token, on a new connection"
     ))
 }

@@ -17,7 +17,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use tidelog_tls::scram::ScramKeys;
 
-use super::Denied;
+use super::LoginDenial;
 
 /// The client's first message.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,22 +41,23 @@ pub(super) struct Challenge {
 }
 
 impl ClientFirst {
-    pub(super) fn parse(message: &[u8]) -> Result<Self, Denied> {
-        let text = std::str::from_utf8(message).map_err(|_| Denied::Malformed)?;
+    pub(super) fn parse(message: &[u8]) -> Result<Self, LoginDenial> {
+        let text = std::str::from_utf8(message).map_err(|_| LoginDenial::Malformed)?;
         // The header is `n,,` or `y,,`, with the user between the commas if the client repeats it.
         let mut parts = text.splitn(3, ',');
         let flag = parts.next();
         let identity = parts.next();
         let bare = parts.next();
         let (Some("n" | "y"), Some(identity), Some(bare)) = (flag, identity, bare) else {
-            return Err(Denied::Malformed);
+            return Err(LoginDenial::Malformed);
         };
         let mut fields = bare.split(',');
-        let user = value(fields.next(), "n=").and_then(unescape).ok_or(Denied::Malformed)?;
-        let nonce = value(fields.next(), "r=").filter(|nonce| !nonce.is_empty()).ok_or(Denied::Malformed)?;
+        let user = value(fields.next(), "n=").and_then(unescape).ok_or(LoginDenial::Malformed)?;
+        let nonce =
+            value(fields.next(), "r=").filter(|nonce| !nonce.is_empty()).ok_or(LoginDenial::Malformed)?;
 
         if !identity.is_empty() && value(Some(identity), "a=").and_then(unescape).as_ref() != Some(&user) {
-            return Err(Denied::OtherIdentity);
+            return Err(LoginDenial::OtherIdentity);
         }
 
         let header = text.strip_suffix(bare).unwrap_or_default().to_owned();
@@ -75,10 +76,10 @@ impl ClientFirst {
 
 impl Challenge {
     /// Checks the client's proof. Returns the node's last message, or `None` if the password is wrong.
-    pub(super) fn check(&self, message: &[u8]) -> Result<Option<String>, Denied> {
-        let text = std::str::from_utf8(message).map_err(|_| Denied::Malformed)?;
-        let (signed, proof) = text.rsplit_once(",p=").ok_or(Denied::Malformed)?;
-        let proof = BASE64_STANDARD.decode(proof).map_err(|_| Denied::Malformed)?;
+    pub(super) fn check(&self, message: &[u8]) -> Result<Option<String>, LoginDenial> {
+        let text = std::str::from_utf8(message).map_err(|_| LoginDenial::Malformed)?;
+        let (signed, proof) = text.rsplit_once(",p=").ok_or(LoginDenial::Malformed)?;
+        let proof = BASE64_STANDARD.decode(proof).map_err(|_| LoginDenial::Malformed)?;
         let mut fields = signed.split(',');
         let binding = value(fields.next(), "c=").and_then(|binding| BASE64_STANDARD.decode(binding).ok());
 
@@ -86,14 +87,14 @@ impl Challenge {
         // that the client answers this login.
         let is_answer = value(fields.next(), "r=").is_some_and(|nonce| nonce.ends_with(&self.nonce));
         if binding.as_deref() != Some(self.header.as_bytes()) || !is_answer {
-            return Err(Denied::Malformed);
+            return Err(LoginDenial::Malformed);
         }
 
         let messages = format!("{},{signed}", self.messages);
         let sign = |key: &[u8]| self.keys.hash.hmac(key, messages.as_bytes());
         let signature = sign(&self.keys.stored_key);
         if proof.len() != signature.len() {
-            return Err(Denied::Malformed);
+            return Err(LoginDenial::Malformed);
         }
 
         let client_key: Vec<u8> = proof.iter().zip(signature).map(|(one, other)| one ^ other).collect();
@@ -162,10 +163,10 @@ mod tests {
         for (from, to, expected) in [
             ("p=d", "p=e", Ok(None)),
             ("$k0,p", "$k0,x=1,p", Ok(None)),
-            ("c=biws", "c=eSws", Err(Denied::Malformed)),
-            ("r=rOp", "r=rOq", Err(Denied::Malformed)),
-            (",p=", ",q=", Err(Denied::Malformed)),
-            ("dVQ=", "", Err(Denied::Malformed)),
+            ("c=biws", "c=eSws", Err(LoginDenial::Malformed)),
+            ("r=rOp", "r=rOq", Err(LoginDenial::Malformed)),
+            (",p=", ",q=", Err(LoginDenial::Malformed)),
+            ("dVQ=", "", Err(LoginDenial::Malformed)),
         ] {
             assert_eq!(login.check(FINAL.replace(from, to).as_bytes()), expected, "{from} {to}");
         }
@@ -176,11 +177,11 @@ mod tests {
         let user = |text: &str| ClientFirst::parse(text.as_bytes()).map(|first| first.user);
         assert_eq!(user("y,a=a=2Cb,n=a=2Cb,r=x,e=1"), Ok("a,b".to_owned()));
         assert_eq!(user("n,,n=3D=3D,r=x"), Ok("3D=".to_owned()));
-        assert_eq!(user("n,a=root,n=guest,r=x"), Err(Denied::OtherIdentity));
+        assert_eq!(user("n,a=root,n=guest,r=x"), Err(LoginDenial::OtherIdentity));
         for wrong in
             ["", "n,,", "n,,n=a", "n,,n=,r=x", "n,,n=a,r=", "n,,m=1,n=a,r=x", "n,,n=a=2,r=x", "p=t,,n=a,r=x"]
         {
-            assert_eq!(user(wrong), Err(Denied::Malformed), "{wrong}");
+            assert_eq!(user(wrong), Err(LoginDenial::Malformed), "{wrong}");
         }
     }
 

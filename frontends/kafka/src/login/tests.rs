@@ -15,8 +15,8 @@ fn users() -> Users<'static> {
     Users { keys: Box::new(keys), cluster: Box::new(|| CLUSTER) }
 }
 
-fn hashing() -> Hashing {
-    Hashing::new(HASHING_MAX, tidelog_broker::Effects::system())
+fn hashing() -> PasswordHasher {
+    PasswordHasher::new(HASHING_MAX, tidelog_broker::Effects::system())
 }
 
 /// What a client sends as proof that it knows `password`. Some clients write something `before` the
@@ -33,7 +33,7 @@ fn last_message(hash: ScramHash, password: &str, first: &str, challenge: &str, b
 }
 
 /// Returns the node's first message, and the result.
-async fn by_scram(hash: ScramHash, user: &str, password: &str) -> (String, Result<String, Denied>) {
+async fn by_scram(hash: ScramHash, user: &str, password: &str) -> (String, Result<String, LoginDenial>) {
     with_nonce(hash, user, password, "").await
 }
 
@@ -42,15 +42,15 @@ async fn with_nonce(
     user: &str,
     password: &str,
     before: &str,
-) -> (String, Result<String, Denied>) {
+) -> (String, Result<String, LoginDenial>) {
     let users = users();
     let first = format!("n={user},r=client");
     let begun = Login::Chosen(Mechanism::Scram(hash));
     let next = begun.next(&users, &hashing(), 9, format!("n,,{first}").as_bytes()).await.unwrap();
-    let Next::Answer { login, message } = next else { panic!("{next:?}") };
+    let LoginStep::Answer { login, message } = next else { panic!("{next:?}") };
     let last = last_message(hash, password, &first, &message, before);
     let result = match login.next(&users, &hashing(), 9, last.as_bytes()).await {
-        Ok(Next::LoggedIn { user, .. }) => Ok(user.name),
+        Ok(LoginStep::LoggedIn { user, .. }) => Ok(user.name),
         Ok(next) => panic!("{next:?}"),
         Err(denied) => Err(denied),
     };
@@ -61,21 +61,21 @@ async fn with_nonce(
 async fn only_the_right_password_logs_a_user_in() {
     for hash in HASHES {
         assert_eq!(by_scram(hash, "alice", "sesame").await.1, Ok("alice".to_owned()));
-        let wrong = Err(Denied::WrongPassword { user: "alice".to_owned() });
+        let wrong = Err(LoginDenial::WrongPassword { user: "alice".to_owned() });
         assert_eq!(by_scram(hash, "alice", "Sesame").await.1, wrong);
-        assert_eq!(by_scram(hash, "mallory", "sesame").await.1, Err(Denied::UnknownUser));
+        assert_eq!(by_scram(hash, "mallory", "sesame").await.1, Err(LoginDenial::UnknownUser));
     }
 
     let plain = async |message: &[u8]| {
         Login::Chosen(Mechanism::Plain).next(&users(), &hashing(), 9, message).await.map(|next| match next {
-            Next::LoggedIn { user, message } => (user.name, message),
-            Next::Answer { .. } => panic!("{next:?}"),
+            LoginStep::LoggedIn { user, message } => (user.name, message),
+            LoginStep::Answer { .. } => panic!("{next:?}"),
         })
     };
 
     assert_eq!(plain(b"\0alice\0sesame").await, Ok(("alice".to_owned(), String::new())));
-    assert_eq!(plain(b"\0alice\0x").await, Err(Denied::WrongPassword { user: "alice".to_owned() }));
-    assert_eq!(plain(b"\0mallory\0sesame").await, Err(Denied::UnknownUser));
+    assert_eq!(plain(b"\0alice\0x").await, Err(LoginDenial::WrongPassword { user: "alice".to_owned() }));
+    assert_eq!(plain(b"\0mallory\0sesame").await, Err(LoginDenial::UnknownUser));
 }
 
 /// Story: kcat could not log in, because librdkafka before 2.6.1 writes its part of the nonce twice.
@@ -140,7 +140,7 @@ async fn a_mechanism_is_chosen_once_and_before_the_first_message() {
 
     assert_eq!(
         Login::Begun.next(&users, &hashing(), 9, b"n,,n=alice,r=x").await.err(),
-        Some(Denied::Malformed)
+        Some(LoginDenial::Malformed)
     );
 }
 
@@ -152,7 +152,7 @@ async fn a_password_in_plain_text_works_with_the_keys_of_either_mechanism() {
         let keys = Box::new(move |user: &str, hash| (both.keys)(user, hash).filter(|_| hash == stored));
         let users = Users { keys, cluster: Box::new(|| CLUSTER) };
         let next = Login::Chosen(Mechanism::Plain).next(&users, &hashing(), 9, b"\0alice\0sesame").await;
-        assert!(matches!(next, Ok(Next::LoggedIn { .. })), "{stored:?}: {next:?}");
+        assert!(matches!(next, Ok(LoginStep::LoggedIn { .. })), "{stored:?}: {next:?}");
     }
 }
 
@@ -165,7 +165,7 @@ async fn a_proof_counts_for_a_user_who_arrives_after_the_challenge_with_the_same
         let nobody = Users { keys: Box::new(|_: &str, _| None), cluster: Box::new(move || cluster) };
         let begun = Login::Chosen(Mechanism::Scram(ScramHash::Sha256));
         let next = begun.next(&nobody, &hashing(), 9, b"n,,n=alice,r=client").await.unwrap();
-        let Next::Answer { login, message } = next else { panic!("{next:?}") };
+        let LoginStep::Answer { login, message } = next else { panic!("{next:?}") };
         let last = last_message(ScramHash::Sha256, password, "n=alice,r=client", &message, "");
         let is_accepted = match login.refreshed(&users()) {
             Some(login) => Some(login.next(&users(), &hashing(), 9, last.as_bytes()).await.is_ok()),

@@ -97,7 +97,7 @@ async fn a_client_that_does_not_read_is_closed_once_its_memory_is_wanted() {
 
     assert_eq!(
         deaf.closed().await,
-        (u64::from(CLOSE_STALLED), tidelog_server::session::Stalled::Unread.to_string())
+        (u64::from(CLOSE_STALLED), tidelog_server::session::StallReason::Unread.to_string())
     );
     assert_eq!(pipeline.ask(fetch(log, 0), &[]).await.payload.len(), batch.len());
 }

@@ -3,14 +3,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use tidelog_node::runtime::WhenDiskFull;
+use tidelog_node::runtime::DiskFullPolicy;
 use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::zones::{ZONES_MAX, instead_of};
 
 use super::Configuration;
 use super::error::ConfigError;
-use crate::listeners::{ByListener, Security};
+use crate::listeners::{ListenerMap, Security};
 
 /// The addresses that a node listens on. Port 0 means any free port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) struct Endpoints {
     /// Other nodes, UDP.
     pub(crate) peers: SocketAddr,
     /// Kafka clients, TCP. Empty if the node does not serve them.
-    pub(crate) kafka: ByListener<SocketAddr>,
+    pub(crate) kafka: ListenerMap<SocketAddr>,
     /// Admin HTTP, TCP.
     pub(crate) admin: SocketAddr,
     /// Probes and metrics alone, TCP.
@@ -103,7 +103,7 @@ impl Configuration {
     /// Nodes only tell each other that a disk is full, not which one.
     fn check_raft_dir(&self) -> Result<(), ConfigError> {
         let settings = &self.settings;
-        if settings.raft_dir.is_none() || settings.archive_when_disk_full == WhenDiskFull::Refuse {
+        if settings.raft_dir.is_none() || settings.archive_when_disk_full == DiskFullPolicy::Refuse {
             return Ok(());
         }
 

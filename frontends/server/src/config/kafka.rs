@@ -12,7 +12,7 @@ use tidelog_wire::fields::TEXT_BYTES_MAX;
 
 use super::Configuration;
 use super::error::ConfigError;
-use crate::listeners::{ByListener, ListenerName, Security};
+use crate::listeners::{ListenerMap, ListenerName, Security};
 
 impl Configuration {
     /// How a listener for Kafka clients protects its connections.
@@ -22,7 +22,7 @@ impl Configuration {
     }
 
     /// The addresses that Kafka clients use to reach the sockets `listening`.
-    pub(crate) fn advertised_kafka(&self, listening: &ByListener<SocketAddr>) -> ByListener<Address> {
+    pub(crate) fn advertised_kafka(&self, listening: &ListenerMap<SocketAddr>) -> ListenerMap<Address> {
         listening.map(|name, address| match self.settings.kafka_advertise.get(name) {
             Some(advertised) => advertised.clone(),
             None => self.advertised_to_clients(*address),
@@ -102,7 +102,7 @@ impl Configuration {
         Ok(())
     }
 
-    fn check_advertised(&self, advertised: &ByListener<Address>) -> Result<(), ConfigError> {
+    fn check_advertised(&self, advertised: &ListenerMap<Address>) -> Result<(), ConfigError> {
         let has_no_host = |address: &Address| matches!(address.host(), Host::Ip(ip) if ip.is_unspecified());
         if let Some((_, address)) = advertised.iter().find(|(_, address)| has_no_host(address)) {
             let allowed = "the address that Kafka clients use for this node, or `advertise_host`";

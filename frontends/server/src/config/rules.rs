@@ -17,7 +17,7 @@ use tidelog_wire::cluster_name::ClusterName;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::zones::{ZONE_NAME_RULE, is_zone_name};
 
-use crate::listeners::ByListener;
+use crate::listeners::ListenerMap;
 
 /// Parses, describes and prints the values of a key.
 pub(super) trait Rule {
@@ -193,37 +193,37 @@ impl Rule for FilePath {
 
 /// A value that its type parses and prints, with a description of the allowed texts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Parsed<T> {
+pub(super) struct ParsedRule<T> {
     parse: fn(&str) -> Option<T>,
     allowed: &'static str,
 }
 
-impl<T: FromStr> Parsed<T> {
+impl<T: FromStr> ParsedRule<T> {
     const fn new(allowed: &'static str) -> Self {
         Self { parse: |text| text.parse().ok(), allowed }
     }
 }
 
 /// Host names are not allowed, because the listening address must not depend on a resolver.
-pub(super) const ADDRESS: Parsed<SocketAddr> =
-    Parsed::new("an IP address and a port, such as 127.0.0.1:7400 or [::1]:7400");
-pub(super) const IP: Parsed<IpAddr> = Parsed::new("an IP address, such as 127.0.0.1 or ::1");
+pub(super) const ADDRESS: ParsedRule<SocketAddr> =
+    ParsedRule::new("an IP address and a port, such as 127.0.0.1:7400 or [::1]:7400");
+pub(super) const IP: ParsedRule<IpAddr> = ParsedRule::new("an IP address, such as 127.0.0.1 or ::1");
 /// The host that other machines use to reach this one. They resolve the name when they connect;
 /// this node does not.
-pub(super) const REACHED: Parsed<Host> =
-    Parsed::new("a host name or an IP address, such as tidelog-0.tidelog, 10.0.0.1 or ::1");
+pub(super) const REACHED: ParsedRule<Host> =
+    ParsedRule::new("a host name or an IP address, such as tidelog-0.tidelog, 10.0.0.1 or ::1");
 /// A host as in [`REACHED`], and a port.
-pub(super) const REACHED_ADDRESS: Parsed<address::Address> =
-    Parsed::new("a host name or an IP address, and a port, such as kafka-0.example.com:9092");
+pub(super) const REACHED_ADDRESS: ParsedRule<address::Address> =
+    ParsedRule::new("a host name or an IP address, and a port, such as kafka-0.example.com:9092");
 
 /// The URL of an object store. It never contains credentials.
-pub(super) const STORE_URL: Parsed<String> = Parsed {
+pub(super) const STORE_URL: ParsedRule<String> = ParsedRule {
     parse: |text| text.contains("://").then(|| text.to_owned()),
     allowed: "a URL such as s3://BUCKET/FOLDER or file:///DIRECTORY",
 };
 
 /// The URL of an HTTP server. It has no credentials, because logs show it.
-pub(super) const HTTP_URL: Parsed<String> = Parsed {
+pub(super) const HTTP_URL: ParsedRule<String> = ParsedRule {
     parse: |text| {
         let url: http::Uri = text.parse().ok()?;
         let is_http = matches!(url.scheme_str(), Some("http" | "https"));
@@ -232,40 +232,42 @@ pub(super) const HTTP_URL: Parsed<String> = Parsed {
     allowed: "a URL that begins with http:// or https://, without a password",
 };
 
-pub(super) const SHELL_COMMAND: Parsed<String> = Parsed {
+pub(super) const SHELL_COMMAND: ParsedRule<String> = ParsedRule {
     parse: |text| (!text.contains(['\0', '\n'])).then(|| text.to_owned()),
     allowed: "one line for `/bin/sh -c`",
 };
 
 /// The user of a basic login of HTTP.
-pub(super) const USER: Parsed<String> =
-    Parsed { parse: |text| (!text.contains(':')).then(|| text.to_owned()), allowed: "a name without `:`" };
+pub(super) const USER: ParsedRule<String> = ParsedRule {
+    parse: |text| (!text.contains(':')).then(|| text.to_owned()),
+    allowed: "a name without `:`",
+};
 
 /// The claim `iss` of tokens. It has no password, because logs and clients see it.
-pub(super) const ISSUER: Parsed<String> = Parsed {
+pub(super) const ISSUER: ParsedRule<String> = ParsedRule {
     parse: |text| {
         one_line(text).filter(|text| !text.rsplit_once('@').is_some_and(|(login, _)| login.contains(':')))
     },
     allowed: "a URL without a password, or another name",
 };
 /// The address of the keys of an issuer.
-pub(super) const KEYS_URL: Parsed<String> = Parsed {
+pub(super) const KEYS_URL: ParsedRule<String> = ParsedRule {
     parse: |text| private_url(text.split_once('?').map_or(text, |(path, _)| path)).and(one_line(text)),
     allowed: "a URL that begins with https://, or with http:// for a loopback address",
 };
 /// The address of the console. Its links begin at the root.
-pub(super) const ORIGIN_URL: Parsed<String> = Parsed {
+pub(super) const ORIGIN_URL: ParsedRule<String> = ParsedRule {
     parse: |text| private_url(text).filter(|url| url.trim_end_matches('/').matches('/').count() == 2),
     allowed: "a URL without a path that begins with https://, or with http:// for a loopback address",
 };
-pub(super) const TEXT: Parsed<String> = Parsed { parse: one_line, allowed: "a text" };
+pub(super) const TEXT: ParsedRule<String> = ParsedRule { parse: one_line, allowed: "a text" };
 pub(super) const TEXTS: List<String> =
-    List(Parsed { parse: one_line, allowed: "texts, separated by commas; in a file also a list" });
-pub(super) const JSON_POINTER: Parsed<String> = Parsed {
+    List(ParsedRule { parse: one_line, allowed: "texts, separated by commas; in a file also a list" });
+pub(super) const JSON_POINTER: ParsedRule<String> = ParsedRule {
     parse: |text| one_line(text).filter(|text| text.starts_with('/')),
     allowed: "a JSON pointer such as /realm_access/roles, with ~1 for a / in a name",
 };
-pub(super) const USER_PREFIX: Parsed<String> = Parsed {
+pub(super) const USER_PREFIX: ParsedRule<String> = ParsedRule {
     parse: |text| Principal::is_name(text).then(|| text.to_owned()),
     allowed: "visible ASCII characters without `*` and `,`",
 };
@@ -280,7 +282,7 @@ pub(super) fn private_url(text: &str) -> Option<String> {
     (is_plain && tidelog_oidc::is_private_url(text)).then(|| text.to_owned())
 }
 
-impl<T: ToString> Rule for Parsed<T> {
+impl<T: ToString> Rule for ParsedRule<T> {
     type Value = T;
 
     fn parse(&self, text: &str) -> Option<T> {
@@ -298,7 +300,7 @@ impl<T: ToString> Rule for Parsed<T> {
 
 /// Different values, separated by commas.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct List<T>(Parsed<T>);
+pub(super) struct List<T>(ParsedRule<T>);
 
 /// Most values in a list.
 const LIST_MAX: usize = 100;
@@ -306,16 +308,16 @@ const LIST_MAX: usize = 100;
 const HOST_BYTES_MAX: usize = 253;
 
 /// Principals, as in the rules of the catalogue.
-pub(super) const PRINCIPALS: List<Principal> = List(Parsed {
+pub(super) const PRINCIPALS: List<Principal> = List(ParsedRule {
     parse: administrator,
     allowed: "`anonymous`, `client:NAME` and `user:NAME`, separated by commas; a `*` at the end of a name stands for any rest; in \
      a file also a list",
 });
-pub(super) const ADDRESS_RANGES: List<tidelog_messages::access::AddressRange> = List(Parsed {
+pub(super) const ADDRESS_RANGES: List<tidelog_messages::access::AddressRange> = List(ParsedRule {
     parse: |text| text.parse().ok(),
     allowed: "IP addresses and networks such as 10.0.0.0/8, separated by commas; in a file also a list",
 });
-pub(super) const HOST_NAMES: List<String> = List(Parsed {
+pub(super) const HOST_NAMES: List<String> = List(ParsedRule {
     parse: host_name,
     allowed: "host names without ports, separated by commas, such as tidelog.example.com; in a file also a list",
 });
@@ -325,14 +327,14 @@ fn administrator(text: &str) -> Option<Principal> {
     text.parse().ok().filter(|principal| !matches!(principal, Principal::Role(_)))
 }
 
-pub(super) const ZONE: Parsed<String> = Parsed { parse: zone_name, allowed: ZONE_NAME_RULE };
-pub(super) const ZONES: List<String> = List(Parsed {
+pub(super) const ZONE: ParsedRule<String> = ParsedRule { parse: zone_name, allowed: ZONE_NAME_RULE };
+pub(super) const ZONES: List<String> = List(ParsedRule {
     parse: zone_name,
     allowed: "names as for `zone`, separated by commas; in a file also a list",
 });
 
-pub(super) const CLUSTER_NAME: Parsed<ClusterName> =
-    Parsed { parse: |text| text.parse().ok(), allowed: ClusterName::RULE };
+pub(super) const CLUSTER_NAME: ParsedRule<ClusterName> =
+    ParsedRule { parse: |text| text.parse().ok(), allowed: ClusterName::RULE };
 
 fn zone_name(text: &str) -> Option<String> {
     is_zone_name(text).then(|| text.to_owned())
@@ -393,10 +395,10 @@ impl<T: Copy + PartialEq> Rule for Choice<T> {
 pub(super) struct PerListener<R>(pub(super) R);
 
 impl<R: Rule> Rule for PerListener<R> {
-    type Value = ByListener<R::Value>;
+    type Value = ListenerMap<R::Value>;
 
     fn parse(&self, text: &str) -> Option<Self::Value> {
-        ByListener::parse_with(text, |value| self.0.parse(value))
+        ListenerMap::parse_with(text, |value| self.0.parse(value))
     }
 
     fn show(&self, value: &Self::Value) -> String {
@@ -452,9 +454,9 @@ pub(super) const NODE_MAX: u64 = 6_000;
 
 /// An optional value of another rule.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Optional<R>(pub(super) R);
+pub(super) struct OptionalRule<R>(pub(super) R);
 
-impl<R: Rule> Rule for Optional<R> {
+impl<R: Rule> Rule for OptionalRule<R> {
     type Value = Option<R::Value>;
 
     fn parse(&self, text: &str) -> Option<Self::Value> {

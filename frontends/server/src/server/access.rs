@@ -19,7 +19,7 @@ use crate::config::Settings;
 /// A path that other users can read.
 #[derive(Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[error("E2244 {}: mode {:o} lets other users of this machine read {what}: `chmod {narrower} {}`", path.display(), mode.as_raw_mode(), path.display())]
-pub(super) struct Exposed {
+pub(super) struct ExposedPath {
     path: PathBuf,
     mode: Mode,
     /// What it contains.
@@ -34,12 +34,12 @@ pub(super) struct Exposed {
     "E2290 `development` is set, so everyone who reaches a Kafka or HTTP port without TLS may read, write and delete \
      all channels: publish the ports on 127.0.0.1 only"
 )]
-struct Development;
+struct DevelopmentWarning;
 
 /// Logs a warning if other users can read the records or a private key. `key` is that of the node.
 pub(super) fn warn_of_others(settings: &Settings, key: &Path) {
     if settings.development {
-        tracing::warn!("{Development}");
+        tracing::warn!("{DevelopmentWarning}");
     }
 
     let found =
@@ -57,12 +57,12 @@ pub(super) fn warn_of_others(settings: &Settings, key: &Path) {
 }
 
 /// Returns `None` also if the path cannot be examined. The code that opens it reports the error.
-fn exposed(path: &Path, what: &'static str, own: &'static str) -> Option<Exposed> {
+fn exposed(path: &Path, what: &'static str, own: &'static str) -> Option<ExposedPath> {
     let Stat { st_mode, st_uid, .. } = stat(path).ok()?;
     let is_own = st_uid == geteuid().as_raw();
     let (others, narrower) = if is_own { (Mode::RWXG | Mode::RWXO, own) } else { (Mode::RWXO, "o-rwx") };
     let mode = Mode::from_raw_mode(st_mode);
-    mode.intersects(others).then(|| Exposed { path: path.to_owned(), mode, what, narrower })
+    mode.intersects(others).then(|| ExposedPath { path: path.to_owned(), mode, what, narrower })
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use tidelog_engine::directory::segment_handles_max;
 use tidelog_wire::codes::Coded;
 use tidelog_wire::lengths::{narrow, wide};
 
-use super::machine::{Available, Machine};
+use super::machine::{AvailableMemory, Machine};
 use crate::config::{CONNECTIONS_MAX, Configuration, Settings};
 use crate::listeners::Security;
 
@@ -163,7 +163,7 @@ fn kafka_connections(configuration: &Configuration, memory: MemoryLimit, sockets
     memory.kafka_connections(has_tls).min(sockets - queued).max(1)
 }
 
-impl fmt::Display for Available {
+impl fmt::Display for AvailableMemory {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{} is {} MiB", self.source, self.bytes >> 20)
     }

@@ -36,7 +36,7 @@ use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{Storage, read_whole};
 use tidelog_messages::access::UserKeys;
-use tidelog_node::runtime::{FoundingPlan, GivenUp, Start};
+use tidelog_node::runtime::{DiscardedState, FoundingPlan, Start};
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 
@@ -96,7 +96,7 @@ pub(super) fn decide(
 
     let wanted = match mode {
         StartMode::Join => Some(Start::Join),
-        StartMode::Rejoin => Some(Start::Rejoin { given_up: GivenUp::Everything }),
+        StartMode::Rejoin => Some(Start::Rejoin { given_up: DiscardedState::Everything }),
         StartMode::Usual | StartMode::Bootstrap | StartMode::Resume => None,
     };
     if let Some(start) = wanted {
@@ -183,7 +183,7 @@ mod tests {
             assert_eq!(bootstrapped(&member, StartMode::Usual), Start::ByRule(plan));
             assert_eq!(bootstrapped(&member, StartMode::Join), Start::Join);
 
-            let everything = Start::Rejoin { given_up: GivenUp::Everything };
+            let everything = Start::Rejoin { given_up: DiscardedState::Everything };
             assert_eq!(bootstrapped(&member, StartMode::Rejoin), everything);
             for mode in [StartMode::Join, StartMode::Rejoin] {
                 let error = decide(&bare, mode, owner).unwrap_err();

@@ -54,7 +54,7 @@ impl HostFiles {
 
 /// Clients will refuse the certificate. The node serves all others, so this is a warning.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
-pub(super) enum Unfit {
+pub(super) enum CertificateWarning {
     #[error(
         "E2280 {}: the certificate does not name {host}, which Kafka clients get as the address of this node, so they \
          refuse it: issue one for this host, or correct `kafka.advertise`",
@@ -70,7 +70,7 @@ pub(super) enum Unfit {
     Admin { path: PathBuf, fault: String },
 }
 
-impl Unfit {
+impl CertificateWarning {
     /// The same fault in the certificate for admin HTTP.
     pub(super) fn for_admin(self) -> Self {
         match self {
@@ -95,10 +95,10 @@ pub(super) fn unfit(
     credentials: &HostCredentials,
     hosts: &[Host],
     now: TimestampMs,
-) -> Vec<Unfit> {
+) -> Vec<CertificateWarning> {
     let has_expired = credentials.expires().is_some_and(|end| end <= now);
-    let expired = has_expired.then(|| Unfit::Expired { path: path.to_owned() });
+    let expired = has_expired.then(|| CertificateWarning::Expired { path: path.to_owned() });
     let unnamed = hosts.iter().filter(|host| !credentials.is_valid_for(host));
-    let unnamed = unnamed.map(|host| Unfit::Host { path: path.to_owned(), host: host.clone() });
+    let unnamed = unnamed.map(|host| CertificateWarning::Host { path: path.to_owned(), host: host.clone() });
     expired.into_iter().chain(unnamed).collect()
 }

@@ -20,14 +20,14 @@ use rustix::process::{Resource, getrlimit};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Machine {
     /// `None` if it is unknown.
-    pub(super) memory: Option<Available>,
+    pub(super) memory: Option<AvailableMemory>,
     /// `None` if there is no limit.
     pub(super) open_files: Option<u64>,
 }
 
 /// The memory that the process can get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Available {
+pub(super) struct AvailableMemory {
     pub(super) bytes: u64,
     /// What limits it, as a part of a sentence.
     pub(super) source: &'static str,
@@ -51,15 +51,15 @@ impl Machine {
 }
 
 /// The lowest limit of memory. `read` returns the text of a file, which is empty if it cannot be read.
-fn available(read: &dyn Fn(&Path) -> String) -> Option<Available> {
+fn available(read: &dyn Fn(&Path) -> String) -> Option<AvailableMemory> {
     let ram = number_after("MemTotal:", &read(Path::new("/proc/meminfo")))
-        .map(|kib| Available { bytes: kib.saturating_mul(1024), source: "the machine's RAM" });
+        .map(|kib| AvailableMemory { bytes: kib.saturating_mul(1024), source: "the machine's RAM" });
     let groups = read(Path::new("/proc/self/cgroup"));
     let mounts = read(Path::new("/proc/self/mountinfo"));
     let of_groups = mounts
         .lines()
         .filter_map(|mount| limit_in(mount, &groups, read))
-        .map(|bytes| Available { bytes, source: "the container's limit" });
+        .map(|bytes| AvailableMemory { bytes, source: "the container's limit" });
     ram.into_iter().chain(of_groups).min_by_key(|available| available.bytes)
 }
 

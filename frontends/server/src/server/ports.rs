@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 use super::error::ServerError;
 use crate::config::Endpoints;
-use crate::front_end::{Binder, Bound};
-use crate::listeners::ByListener;
+use crate::front_end::{Binder, BoundFrontEnd};
+use crate::listeners::ListenerMap;
 
 /// Blocks that are tried.
 const ATTEMPTS: usize = 100;
@@ -41,7 +41,7 @@ pub struct Addresses {
     pub peers: SocketAddr,
     /// Kafka clients, TCP. Empty if the node does not serve them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub kafka: ByListener<SocketAddr>,
+    pub kafka: ListenerMap<SocketAddr>,
     /// HTTP, TCP. `None` without that front-end.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin: Option<SocketAddr>,
@@ -79,10 +79,10 @@ impl Ports {
     }
 
     /// Opens the ports of `kafka.listen`.
-    pub fn kafka(&mut self) -> Result<ByListener<TcpListener>, ServerError> {
+    pub fn kafka(&mut self) -> Result<ListenerMap<TcpListener>, ServerError> {
         let opened = self.wanted.kafka.try_map(|address| listen("kafka.listen", *address))?;
         self.open.kafka = opened.map(|_, (address, _)| *address);
-        Ok(ByListener(opened.0.into_iter().map(|(name, (_, socket))| (name, socket)).collect()))
+        Ok(ListenerMap(opened.0.into_iter().map(|(name, (_, socket))| (name, socket)).collect()))
     }
 
     /// Opens the port of `listen.admin`.
@@ -106,10 +106,10 @@ fn listen(key: &'static str, address: SocketAddr) -> Result<(SocketAddr, TcpList
 }
 
 /// The addresses of a node, and its front-ends with their sockets.
-type Claimed = (Addresses, Vec<Bound>);
+type ClaimedPorts = (Addresses, Vec<BoundFrontEnd>);
 
 /// Opens the sockets for the wanted addresses. If all ports are 0, it chooses them from one block.
-pub(super) fn claim(wanted: &Endpoints, front_ends: &[Binder]) -> Result<Claimed, ServerError> {
+pub(super) fn claim(wanted: &Endpoints, front_ends: &[Binder]) -> Result<ClaimedPorts, ServerError> {
     let kafka = wanted.kafka.values().copied();
     if [wanted.native, wanted.peers, wanted.admin].into_iter().chain(kafka).all(|address| address.port() == 0)
     {
@@ -119,7 +119,10 @@ pub(super) fn claim(wanted: &Endpoints, front_ends: &[Binder]) -> Result<Claimed
 }
 
 /// As [`claim`], for a restart within the same process: waits until the old sockets are closed.
-pub(super) async fn claim_again(wanted: &Endpoints, front_ends: &[Binder]) -> Result<Claimed, ServerError> {
+pub(super) async fn claim_again(
+    wanted: &Endpoints,
+    front_ends: &[Binder],
+) -> Result<ClaimedPorts, ServerError> {
     let deadline = Instant::now() + CLOSED_WITHIN;
     loop {
         match claim(wanted, front_ends) {
@@ -133,7 +136,7 @@ pub(super) async fn claim_again(wanted: &Endpoints, front_ends: &[Binder]) -> Re
     }
 }
 
-fn claim_block(wanted: &Endpoints, front_ends: &[Binder]) -> Result<Claimed, ServerError> {
+fn claim_block(wanted: &Endpoints, front_ends: &[Binder]) -> Result<ClaimedPorts, ServerError> {
     let mut last = None;
     for _ in 0..ATTEMPTS {
         let first = free_port(wanted.native.ip()).map_err(failed("listen.native", wanted.native))?;
@@ -168,11 +171,11 @@ fn block_at(wanted: &Endpoints, first: u16) -> Option<Endpoints> {
     })
 }
 
-fn claim_exactly(wanted: &Endpoints, front_ends: &[Binder]) -> Result<Claimed, ServerError> {
+fn claim_exactly(wanted: &Endpoints, front_ends: &[Binder]) -> Result<ClaimedPorts, ServerError> {
     let open = Addresses {
         native: None,
         peers: wanted.peers,
-        kafka: ByListener(BTreeMap::new()),
+        kafka: ListenerMap(BTreeMap::new()),
         admin: None,
         metrics: None,
         others: BTreeMap::new(),
@@ -189,20 +192,20 @@ fn claim_exactly(wanted: &Endpoints, front_ends: &[Binder]) -> Result<Claimed, S
 mod tests {
     use super::*;
     use crate::front_end::binder;
-    use crate::{FrontEnd, Host, Later};
+    use crate::{BoxedFuture, FrontEnd, Host};
 
     /// Opens the ports of all three protocols.
     struct AllPorts;
 
     impl FrontEnd for AllPorts {
         const NAME: &'static str = "test";
-        type Sockets = (UdpSocket, ByListener<TcpListener>, TcpListener);
+        type Sockets = (UdpSocket, ListenerMap<TcpListener>, TcpListener);
 
         fn bind(&self, ports: &mut Ports) -> Result<Self::Sockets, ServerError> {
             Ok((ports.native()?, ports.kafka()?, ports.admin()?))
         }
 
-        fn serve(&self, _: Self::Sockets, _: Host) -> io::Result<Later<()>> {
+        fn serve(&self, _: Self::Sockets, _: Host) -> io::Result<BoxedFuture<()>> {
             Err(io::ErrorKind::Unsupported.into())
         }
     }

@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use super::blocking;
 use super::credentials::{self, PemPaths};
 use super::error::ServerError;
-use super::host_certificates::{self, HostFiles, Unfit};
+use super::host_certificates::{self, CertificateWarning, HostFiles};
 use tidelog_broker::Broker;
 
 /// Interval between two checks of the files.
@@ -38,12 +38,12 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// Checks the files.
 pub(super) struct Renewal {
     pub(super) storage: Arc<dyn Storage>,
-    pub(super) renewed: Vec<Renewed>,
+    pub(super) renewed: Vec<RenewableCertificate>,
     pub(super) broker: Arc<Broker>,
 }
 
 /// A certificate that the node presents, and its files.
-pub(super) enum Renewed {
+pub(super) enum RenewableCertificate {
     /// For nodes and native clients.
     Node { paths: PemPaths, node: NodeId, credentials: Credentials },
     /// For Kafka clients, which connect to these hosts.
@@ -52,7 +52,7 @@ pub(super) enum Renewed {
     Admin { files: HostFiles, credentials: HostCredentials, host: Host },
 }
 
-impl Renewed {
+impl RenewableCertificate {
     /// Uses the certificate in the files from now on. Returns `false` if it is in use already.
     fn renew(&self, storage: &dyn Storage) -> Result<bool, ServerError> {
         let now = SystemClock::default().wall();
@@ -74,7 +74,7 @@ impl Renewed {
     }
 
     /// Why clients will refuse the certificate in use. Nodes and native clients report that themselves.
-    fn unfit(&self, now: TimestampMs) -> Vec<Unfit> {
+    fn unfit(&self, now: TimestampMs) -> Vec<CertificateWarning> {
         match self {
             Self::Node { .. } => Vec::new(),
             Self::Host { files, credentials, hosts } => {
@@ -83,7 +83,7 @@ impl Renewed {
             Self::Admin { files, credentials, host } => {
                 let found =
                     host_certificates::unfit(&files.cert, credentials, std::slice::from_ref(host), now);
-                found.into_iter().map(Unfit::for_admin).collect()
+                found.into_iter().map(CertificateWarning::for_admin).collect()
             }
         }
     }
@@ -128,8 +128,9 @@ impl Renewal {
     }
 
     /// Logs why clients will refuse a certificate, unless `before` has it. Returns all such reasons.
-    fn warn(&self, before: &[Unfit], now: TimestampMs) -> Vec<Unfit> {
-        let found: Vec<Unfit> = self.renewed.iter().flat_map(|renewed| renewed.unfit(now)).collect();
+    fn warn(&self, before: &[CertificateWarning], now: TimestampMs) -> Vec<CertificateWarning> {
+        let found: Vec<CertificateWarning> =
+            self.renewed.iter().flat_map(|renewed| renewed.unfit(now)).collect();
         for unfit in found.iter().filter(|unfit| !before.contains(unfit)) {
             tracing::warn!("{unfit}");
         }
@@ -137,7 +138,12 @@ impl Renewal {
     }
 
     /// Checks the files of a certificate once. Returns the error, if any.
-    fn check(&self, renewed: &Renewed, trigger: Trigger, before: Option<Complaint>) -> Option<Complaint> {
+    fn check(
+        &self,
+        renewed: &RenewableCertificate,
+        trigger: Trigger,
+        before: Option<Complaint>,
+    ) -> Option<Complaint> {
         let path = renewed.path().display();
         match renewed.renew(self.storage.as_ref()) {
             Ok(true) => {
@@ -215,7 +221,7 @@ mod tests {
         let limits = LIMITS;
         let renewal = Renewal {
             storage: Arc::new(OsStorage),
-            renewed: vec![Renewed::Node {
+            renewed: vec![RenewableCertificate::Node {
                 credentials: credentials::load(&OsStorage, &paths, NodeId(0)).unwrap(),
                 paths,
                 node: NodeId(0),
@@ -278,14 +284,20 @@ mod tests {
         let path = |name: &str| folder.path().join(name);
         let files = HostFiles { cert: path("n.pem"), key: path("n.key"), client_ca: None };
         let credentials = files.load(&OsStorage).unwrap();
-        scene.renewal.renewed = vec![Renewed::Host { files, credentials, hosts: vec![host(0)] }];
+        scene.renewal.renewed = vec![RenewableCertificate::Host { files, credentials, hosts: vec![host(0)] }];
         assert_eq!(scene.renewal.warn(&[], SystemClock::default().wall()), []);
 
         issue(1);
         assert_eq!(scene.check(Trigger::Timer, None), None);
         let found = scene.renewal.warn(&[], SystemClock::default().wall());
-        assert!(matches!(&found[..], [Unfit::Host { host: named, .. }] if *named == host(0)), "{found:?}");
+        assert!(
+            matches!(&found[..], [CertificateWarning::Host { host: named, .. }] if *named == host(0)),
+            "{found:?}"
+        );
         let found = scene.renewal.warn(&found, end);
-        assert!(matches!(&found[..], [Unfit::Expired { .. }, Unfit::Host { .. }]), "{found:?}");
+        assert!(
+            matches!(&found[..], [CertificateWarning::Expired { .. }, CertificateWarning::Host { .. }]),
+            "{found:?}"
+        );
     }
 }

@@ -22,8 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tidelog_broker::{Broker, Later};
-use tidelog_node::runtime::{Fatal, NodeHandle, Reformat, Start};
+use tidelog_broker::{BoxedFuture, Broker};
+use tidelog_node::runtime::{FatalHook, NodeHandle, Reformat, Start};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::timeout;
@@ -68,7 +68,7 @@ impl Signals {
 }
 
 /// A running node with its front-ends.
-pub(super) struct Serving {
+pub(super) struct ServingNode {
     pub(super) broker: Arc<Broker>,
     pub(super) handle: NodeHandle,
     pub(super) front_ends: FrontEnds,
@@ -162,9 +162,14 @@ async fn serve(
 }
 
 /// A node that has recovered, and the result of the steps after that.
-type Started = Result<(Serving, Result<(), ServerError>), ServerError>;
+type StartResult = Result<(ServingNode, Result<(), ServerError>), ServerError>;
 
-fn starting(plan: &Arc<Plan>, signals: &Arc<Signals>, again: Option<Start>, fatal: &Fatal) -> Later<Started> {
+fn starting(
+    plan: &Arc<Plan>,
+    signals: &Arc<Signals>,
+    again: Option<Start>,
+    fatal: &FatalHook,
+) -> BoxedFuture<StartResult> {
     let plan = Arc::clone(plan);
     let signals = Arc::clone(signals);
     let fatal = fatal.clone();
@@ -175,7 +180,7 @@ fn starting(plan: &Arc<Plan>, signals: &Arc<Signals>, again: Option<Start>, fata
 /// The stop does not hide an error of the start.
 async fn end_start(
     plan: &Plan,
-    starting: Later<Started>,
+    starting: BoxedFuture<StartResult>,
     failures: &watch::Receiver<Option<String>>,
 ) -> Result<(), ServerError> {
     let ending = async {
@@ -197,10 +202,10 @@ async fn end_start(
 }
 
 /// The hook of the node, and the first reason that it has got.
-fn fatal(hook: &FailureHook) -> (Fatal, watch::Receiver<Option<String>>) {
+fn fatal(hook: &FailureHook) -> (FatalHook, watch::Receiver<Option<String>>) {
     let hook = Arc::clone(hook);
     let (sender, receiver) = watch::channel(None);
-    let fatal = Fatal::new(move |reason| {
+    let fatal = FatalHook::new(move |reason| {
         if catch_unwind(AssertUnwindSafe(|| hook(reason))).is_err() {
             tracing::error!("the hook for failures has panicked");
         }
@@ -232,7 +237,7 @@ async fn must_rejoin(handle: &NodeHandle) -> Reformat {
 /// Stops the node. Abandons it after `stop_seconds`, or if it fails meanwhile.
 async fn stop_in_time(
     plan: &Plan,
-    mut serving: Serving,
+    mut serving: ServingNode,
     failures: &mut watch::Receiver<Option<String>>,
 ) -> Result<(), ServerError> {
     let seconds = plan.configuration.settings.stop_seconds;
@@ -255,13 +260,13 @@ async fn stop_in_time(
 }
 
 /// Ends a node that has failed. Its threads continue to end in the background after `stop_seconds`.
-async fn abandon_in_time(plan: &Plan, serving: Serving, reason: String) -> ServerError {
+async fn abandon_in_time(plan: &Plan, serving: ServingNode, reason: String) -> ServerError {
     let within = Duration::from_secs(plan.configuration.settings.stop_seconds);
     drop(timeout(within, tokio::spawn(serving.abandon().boxed())).await);
     ServerError::Failed { reason }
 }
 
-impl Serving {
+impl ServingNode {
     /// The error is that of a front-end that has panicked meanwhile.
     async fn stop(&mut self) -> Result<(), ServerError> {
         self.tasks.abort_all();
@@ -289,7 +294,7 @@ impl Serving {
 }
 
 impl FrontEnds {
-    pub(super) fn spawn(&mut self, name: &'static str, task: Later<()>) {
+    pub(super) fn spawn(&mut self, name: &'static str, task: BoxedFuture<()>) {
         self.names.insert(self.tasks.spawn(task).id(), name);
     }
 

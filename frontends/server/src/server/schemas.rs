@@ -118,7 +118,7 @@ impl Decoder for PageDecoder {
                 RecordPart::Value => &mut self.of_values,
             };
             Some(match self.schemas.0.decode(bytes, header, lookups).await.transpose()? {
-                Ok(tidelog_schemas::Decoded { schema, json }) => Decoded::Json { schema, json },
+                Ok(tidelog_schemas::DecodedJson { schema, json }) => Decoded::Json { schema, json },
                 Err(error) => Decoded::Failed(ErrorText::of(&error)),
             })
         })

@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 use super::error::ServerError;
 use super::master_keys::Loader;
 use super::oidc::{self, Oidc};
-use crate::Current;
+use crate::LiveValue;
 use crate::config::{Configuration, Issuer, Settings, cluster};
 
 /// The services of one node.
@@ -26,11 +26,11 @@ use crate::config::{Configuration, Issuer, Settings, cluster};
 pub(super) struct Services {
     file: Arc<Configuration>,
     broker: Weak<Broker>,
-    pub(super) archive_url: Current<String>,
-    pub(super) sign_on: Current<Arc<tidelog_oidc::Console>>,
-    issuers: Current<Vec<Issuer>>,
+    pub(super) archive_url: LiveValue<String>,
+    pub(super) sign_on: LiveValue<Arc<tidelog_oidc::Console>>,
+    issuers: LiveValue<Vec<Issuer>>,
     /// The task that refreshes the keys of the provider.
-    refreshing: Current<AbortHandle>,
+    refreshing: LiveValue<AbortHandle>,
 }
 
 impl Services {
@@ -45,10 +45,10 @@ impl Services {
         let services = Self {
             file: Arc::clone(file),
             broker: Arc::downgrade(broker),
-            archive_url: Current::new(file.settings.archive_url.clone()),
-            sign_on: Current::new(oidc.console.clone()),
-            issuers: Current::new(Some(file.settings.issuers())),
-            refreshing: Current::default(),
+            archive_url: LiveValue::new(file.settings.archive_url.clone()),
+            sign_on: LiveValue::new(oidc.console.clone()),
+            issuers: LiveValue::new(Some(file.settings.issuers())),
+            refreshing: LiveValue::default(),
         };
         Ok((Arc::new(services), oidc))
     }

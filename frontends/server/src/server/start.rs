@@ -25,7 +25,7 @@ use tidelog_node::Node;
 use tidelog_node::keys::Encryption;
 use tidelog_node::metrics::NodeMetrics;
 use tidelog_node::runtime::{
-    self, ArchiveConfig, BackupSchedule, Fatal, NodeConfig, NodeHandle, Start, SystemClock, TokioExecutor,
+    self, ArchiveConfig, BackupSchedule, FatalHook, NodeConfig, NodeHandle, Start, SystemClock, TokioExecutor,
 };
 use tidelog_operations::AdminClient;
 use tidelog_operations::backup::schedule;
@@ -41,14 +41,14 @@ use super::host_certificates::{self, HostFiles};
 use super::master_keys::Loader;
 use super::ports::{self, Addresses};
 use super::profile::ProfileWriter;
-use super::renewal::{Renewal, Renewed};
-use super::run::{FrontEnds, Plan, Serving, Signals};
+use super::renewal::{RenewableCertificate, Renewal};
+use super::run::{FrontEnds, Plan, ServingNode, Signals};
 use super::services::Services;
 use super::sources::SourceFiles;
 use super::{access, blocking, directory, limits, notices};
 use crate::Host;
 use crate::config::{Configuration, Settings, StartMode};
-use crate::front_end::{Bound, catching};
+use crate::front_end::{BoundFrontEnd, catching};
 use crate::session::{Clients, RequestMemory};
 
 /// Time between two looks for segments that the archive does not have.
@@ -57,7 +57,7 @@ const ARCHIVE_PAUSE: Duration = Duration::from_secs(5);
 const RELEASED_WITHIN: Duration = Duration::from_secs(15);
 
 /// Everything that is prepared before consensus starts.
-struct Prepared {
+struct PreparedStart {
     storage: Arc<dyn Storage>,
     start: Start,
     master_keys: MasterKeys,
@@ -77,7 +77,7 @@ fn prepare(
     configuration: &Configuration,
     mode: StartMode,
     master_keys: MasterKeys,
-) -> Result<Prepared, ServerError> {
+) -> Result<PreparedStart, ServerError> {
     let settings = &configuration.settings;
     let node = NodeId(settings.node);
     let data_dir = &settings.data_dir;
@@ -106,7 +106,7 @@ fn prepare(
     let host_credentials = host_files.map(|files| files.load(storage.as_ref())).transpose()?;
     let admin_credentials =
         HostFiles::of_admin(settings).map(|files| files.load(storage.as_ref())).transpose()?;
-    Ok(Prepared {
+    Ok(PreparedStart {
         storage,
         start,
         master_keys,
@@ -126,8 +126,8 @@ pub(super) async fn start(
     plan: &Plan,
     signals: &Signals,
     again: Option<Start>,
-    fatal: Fatal,
-) -> Result<(Serving, Result<(), ServerError>), ServerError> {
+    fatal: FatalHook,
+) -> Result<(ServingNode, Result<(), ServerError>), ServerError> {
     let Plan { configuration, capacity, .. } = plan;
     let settings = &configuration.settings;
     let own = Arc::clone(configuration);
@@ -186,7 +186,8 @@ pub(super) async fn start(
         stop: front_ends.stop.clone(),
     };
 
-    let serve = |front_ends: &mut FrontEnds, Bound { name, connections_max, answer_bytes_max, serve, .. }| {
+    let serve = |front_ends: &mut FrontEnds,
+                 BoundFrontEnd { name, connections_max, answer_bytes_max, serve, .. }| {
         let host = Host {
             clients: clients(name, connections_max(capacity), answer_bytes_max(capacity)),
             ..host.clone()
@@ -216,7 +217,7 @@ pub(super) async fn start(
     spawn_tasks(&broker, &handle, configuration);
     tokio::spawn(take_scheduled_backups(Arc::clone(&broker), handle.clone(), backup_seed).boxed());
 
-    let mut serving = Serving {
+    let mut serving = ServingNode {
         broker: Arc::clone(&broker),
         handle,
         front_ends,
@@ -238,9 +239,9 @@ pub(super) async fn start(
 
 /// The last steps: tells the program and other processes that the node accepts clients.
 async fn open(
-    serving: &mut Serving,
+    serving: &mut ServingNode,
     host: &Host,
-    prepared: Prepared,
+    prepared: PreparedStart,
     signals: &Signals,
 ) -> Result<(), ServerError> {
     let Host { configuration, addresses, clients, .. } = host;
@@ -308,15 +309,15 @@ async fn take_scheduled_backups(broker: Arc<Broker>, handle: NodeHandle, seed: u
 
 fn renewal(
     configuration: &Configuration,
-    prepared: Prepared,
+    prepared: PreparedStart,
     endpoints: &Addresses,
     broker: &Arc<Broker>,
 ) -> Renewal {
-    let Prepared { storage, credentials, paths, host_credentials, admin_credentials, .. } = prepared;
+    let PreparedStart { storage, credentials, paths, host_credentials, admin_credentials, .. } = prepared;
     let settings = &configuration.settings;
-    let mut renewed = vec![Renewed::Node { paths, node: NodeId(settings.node), credentials }];
+    let mut renewed = vec![RenewableCertificate::Node { paths, node: NodeId(settings.node), credentials }];
     if let Some((files, credentials)) = HostFiles::given(settings).zip(host_credentials) {
-        renewed.push(Renewed::Host {
+        renewed.push(RenewableCertificate::Host {
             files,
             credentials,
             hosts: host_certificates::hosts(configuration, endpoints),
@@ -327,7 +328,7 @@ fn renewal(
         && let Some(admin) = endpoints.admin
     {
         let host = configuration.advertised_admin(admin).host();
-        renewed.push(Renewed::Admin { files, credentials, host });
+        renewed.push(RenewableCertificate::Admin { files, credentials, host });
     }
     Renewal { storage, renewed, broker: Arc::clone(broker) }
 }
@@ -361,7 +362,7 @@ fn announce(
     configuration: &Configuration,
     handle: &NodeHandle,
     endpoints: &Addresses,
-    Prepared { storage, client, .. }: &Prepared,
+    PreparedStart { storage, client, .. }: &PreparedStart,
 ) -> Result<(), ServerError> {
     let identity = handle.identity();
     let data_dir = &configuration.settings.data_dir;
@@ -396,11 +397,11 @@ fn announce(
 fn node_config(
     configuration: &Configuration,
     memory: MemoryLimit,
-    prepared: &Prepared,
+    prepared: &PreparedStart,
     endpoints: &Addresses,
     archive: Option<ArchiveConfig>,
     metrics: Arc<NodeMetrics>,
-    fatal: Fatal,
+    fatal: FatalHook,
 ) -> Result<NodeConfig, ServerError> {
     let settings = &configuration.settings;
     let node = NodeId(settings.node);

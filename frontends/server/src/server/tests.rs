@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::session::Login;
 use crate::{
-    Builder, ChannelAppend, Code, Coded as _, FrontEnd, Host, Later, NewRecord, Phase, Ports, Server,
+    BoxedFuture, Builder, ChannelAppend, Code, Coded as _, FrontEnd, Host, NewRecord, Phase, Ports, Server,
     ServerError, SessionError,
 };
 
@@ -47,16 +47,16 @@ async fn check_record(data_dir: &Path) {
 }
 
 /// A front-end on one port, whose task is the result of `serve`.
-struct Scripted<F> {
+struct ScriptedFrontEnd<F> {
     address: SocketAddr,
     serve: F,
 }
 
-fn scripted<F: Fn(Host) -> io::Result<Later<()>>>(serve: F) -> Scripted<F> {
-    Scripted { address: ([127, 0, 0, 1], 0).into(), serve }
+fn scripted<F: Fn(Host) -> io::Result<BoxedFuture<()>>>(serve: F) -> ScriptedFrontEnd<F> {
+    ScriptedFrontEnd { address: ([127, 0, 0, 1], 0).into(), serve }
 }
 
-impl<F: Fn(Host) -> io::Result<Later<()>> + Send + Sync + 'static> FrontEnd for Scripted<F> {
+impl<F: Fn(Host) -> io::Result<BoxedFuture<()>> + Send + Sync + 'static> FrontEnd for ScriptedFrontEnd<F> {
     const NAME: &'static str = "scripted";
     type Sockets = TcpListener;
 
@@ -64,7 +64,7 @@ impl<F: Fn(Host) -> io::Result<Later<()>> + Send + Sync + 'static> FrontEnd for 
         ports.tcp("scripted", self.address)
     }
 
-    fn serve(&self, _: TcpListener, host: Host) -> io::Result<Later<()>> {
+    fn serve(&self, _: TcpListener, host: Host) -> io::Result<BoxedFuture<()>> {
         (self.serve)(host)
     }
 }
@@ -131,8 +131,10 @@ async fn a_directory_in_use_is_refused_and_its_node_goes_on() {
 async fn a_port_in_use_and_a_wrong_key_are_named() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let front_end =
-        Scripted { address: taken.local_addr().unwrap(), ..scripted(|_| Err(io::ErrorKind::Other.into())) };
+    let front_end = ScriptedFrontEnd {
+        address: taken.local_addr().unwrap(),
+        ..scripted(|_| Err(io::ErrorKind::Other.into()))
+    };
     let refused = builder(dir.path()).front_end(front_end).start().await.unwrap_err();
     assert!(matches!(refused, ServerError::Address { key: "scripted", .. }), "{refused}");
 

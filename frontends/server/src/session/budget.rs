@@ -19,11 +19,12 @@ mod requests;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_broker::{Broker, Budget, InUse, Principal, Share};
+use parking_lot::{Mutex, MutexGuard};
+use tidelog_broker::{Broker, Budget, LimitUsage, Principal, Share};
 use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::limits::MIB;
 use tokio::sync::{Notify, oneshot};
@@ -48,7 +49,7 @@ type QueuePosition = (u64, u64);
 /// Why a connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages explain the variants")]
-pub enum Stalled {
+pub enum StallReason {
     #[error("a request holds memory of the node, and its rest arrives too slowly")]
     Incomplete,
     #[error("a request has held memory of the node for too long, while other requests wait for it")]
@@ -106,7 +107,7 @@ impl TotalBudget {
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Serves waiting batches in order, as far as the shares allow. Notes from whom the others want memory.
@@ -129,7 +130,7 @@ impl TotalBudget {
                 if !held.has_space(*bytes) {
                     continue;
                 }
-                if let Err(InUse { max, .. }) = held.add(*bytes) {
+                if let Err(LimitUsage { max, .. }) = held.add(*bytes) {
                     wanted_from.insert(owner.clone());
                     if wide(*bytes) > max {
                         wanted_from.extend(held.share.largest_other());
@@ -162,20 +163,20 @@ impl TotalBudget {
 pub(super) struct ConnectionBudget {
     total: Arc<TotalBudget>,
     owner: Option<Principal>,
-    held: Mutex<Held>,
+    held: Mutex<HeldResponses>,
     is_sending: Notify,
 }
 
 /// The responses of a connection.
 #[derive(Debug)]
-struct Held {
+struct HeldResponses {
     bytes: usize,
     /// Limit of several responses together.
     bytes_max: usize,
     /// The bytes beyond [`OWN_BYTES`].
     share: Share,
     /// The finished responses that may have a part of `share`, by their numbers.
-    sending: BTreeMap<u64, Sending>,
+    sending: BTreeMap<u64, OutgoingResponse>,
     last_number: u64,
     /// The bytes that have left the process so far.
     delivered: u64,
@@ -183,25 +184,25 @@ struct Held {
 
 /// A finished response. It may be behind others, so each byte that leaves its connection is progress for it.
 #[derive(Debug)]
-struct Sending {
-    /// [`Held::delivered`] at its last progress.
+struct OutgoingResponse {
+    /// [`HeldResponses::delivered`] at its last progress.
     delivered: u64,
     /// Ticks since then.
     ticks: u32,
     age: Duration,
 }
 
-impl Held {
+impl HeldResponses {
     /// Whether the limit of the connection allows `more` bytes.
     fn has_space(&self, more: usize) -> bool {
         self.bytes <= OWN_BYTES || self.bytes + more <= self.bytes_max
     }
 
-    fn add(&mut self, more: usize) -> Result<(), InUse> {
+    fn add(&mut self, more: usize) -> Result<(), LimitUsage> {
         self.resize(self.bytes + more)
     }
 
-    fn resize(&mut self, bytes: usize) -> Result<(), InUse> {
+    fn resize(&mut self, bytes: usize) -> Result<(), LimitUsage> {
         self.share.resize(wide(bytes.saturating_sub(OWN_BYTES)))?;
         self.bytes = bytes;
         Ok(())
@@ -212,8 +213,14 @@ impl ConnectionBudget {
     /// `client` is `None` for an administrator.
     pub(super) fn new(bytes_max: usize, total: &Arc<TotalBudget>, client: Option<&Principal>) -> Arc<Self> {
         let share = total.bytes.share(client);
-        let held =
-            Held { bytes: 0, bytes_max, share, sending: BTreeMap::new(), last_number: 0, delivered: 0 };
+        let held = HeldResponses {
+            bytes: 0,
+            bytes_max,
+            share,
+            sending: BTreeMap::new(),
+            last_number: 0,
+            delivered: 0,
+        };
         Arc::new(Self {
             total: Arc::clone(total),
             owner: client.cloned(),
@@ -222,8 +229,8 @@ impl ConnectionBudget {
         })
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn held(&self) -> MutexGuard<'_, HeldResponses> {
+        self.held.lock()
     }
 
     fn is_wanted(&self) -> bool {
@@ -264,7 +271,7 @@ impl ConnectionBudget {
     ///
     /// A response must leave the process within `longest`. If its memory is wanted, the client must also receive
     /// [`STEP_BYTES`] in each tenth of the time `stall`.
-    pub(super) async fn stalled(&self, stall: Duration, longest: Duration) -> Stalled {
+    pub(super) async fn stalled(&self, stall: Duration, longest: Duration) -> StallReason {
         let tick = stall / STALL_TICKS;
         loop {
             let is_idle = self.held().sending.is_empty();
@@ -278,7 +285,7 @@ impl ConnectionBudget {
         }
     }
 
-    fn tick(&self, tick: Duration, longest: Duration) -> Option<Stalled> {
+    fn tick(&self, tick: Duration, longest: Duration) -> Option<StallReason> {
         let is_wanted = self.is_wanted();
         let mut held = self.held();
         let delivered = held.delivered;
@@ -288,10 +295,10 @@ impl ConnectionBudget {
                 response.ticks = 0;
             }
             if is_wanted && response.ticks >= WANTED_STALL_TICKS {
-                return Some(Stalled::Unread);
+                return Some(StallReason::Unread);
             }
             if response.age >= longest {
-                return Some(Stalled::Overdue);
+                return Some(StallReason::Overdue);
             }
 
             // Last, because the first tick comes at any time.
@@ -307,7 +314,7 @@ impl ConnectionBudget {
 pub struct ResponseBudget {
     connection: Arc<ConnectionBudget>,
     bytes: usize,
-    /// Its key in [`Held::sending`].
+    /// Its key in [`HeldResponses::sending`].
     number: Option<u64>,
 }
 
@@ -351,7 +358,7 @@ impl ResponseBudget {
             held.last_number += 1;
             let number = held.last_number;
             let delivered = held.delivered;
-            held.sending.insert(number, Sending { delivered, ticks: 0, age: Duration::ZERO });
+            held.sending.insert(number, OutgoingResponse { delivered, ticks: 0, age: Duration::ZERO });
             self.number = Some(number);
             self.connection.is_sending.notify_one();
         }
@@ -359,7 +366,7 @@ impl ResponseBudget {
         drop(held);
         let budget = Arc::new(self);
         let charged = |bytes: Bytes, progress: usize| {
-            Bytes::from_owner(Charged { bytes, progress, budget: Arc::clone(&budget) })
+            Bytes::from_owner(ChargedBytes { bytes, progress, budget: Arc::clone(&budget) })
         };
         let mut pieces = Vec::with_capacity(chunks.len());
         let mut uncounted = 0_usize;
@@ -384,20 +391,20 @@ impl ResponseBudget {
 }
 
 /// The last bytes of a step of a response.
-struct Charged {
+struct ChargedBytes {
     bytes: Bytes,
     /// The size of the step.
     progress: usize,
     budget: Arc<ResponseBudget>,
 }
 
-impl AsRef<[u8]> for Charged {
+impl AsRef<[u8]> for ChargedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Charged {
+impl Drop for ChargedBytes {
     fn drop(&mut self) {
         self.budget.connection.held().delivered += wide(self.progress);
     }

@@ -4,9 +4,10 @@
 //! from the clients of another one.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_broker::{Broker, Budget, Principal};
 use tidelog_wire::lengths::wide;
 use tokio::sync::OwnedSemaphorePermit;

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tidelog_broker::{InUse, Later, Share};
+use tidelog_broker::{BoxedFuture, LimitUsage, Share};
 use tidelog_wire::lengths::wide;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
@@ -69,17 +69,17 @@ impl Host {
         self,
         listener: std::net::TcpListener,
         converse: impl Fn(Connection) -> F + Send + Sync + 'static,
-    ) -> io::Result<Later<()>>
+    ) -> io::Result<BoxedFuture<()>>
     where
         F: Future<Output = io::Result<()>> + Send + 'static,
     {
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
-        let converse = move |connection| -> Later<io::Result<()>> { Box::pin(converse(connection)) };
+        let converse = move |connection| -> BoxedFuture<io::Result<()>> { Box::pin(converse(connection)) };
         Ok(Box::pin(self.accept(listener, Arc::new(converse))))
     }
 
-    async fn accept(self, listener: TcpListener, converse: Arc<Converse>) {
+    async fn accept(self, listener: TcpListener, converse: Arc<ConnectionHandler>) {
         let connections_max = self.clients.limits().connections;
         let logins = LoginLimiter::new(connections_max.div_ceil(2));
         // A client that waits for its login has no place among the connections yet.
@@ -116,7 +116,7 @@ impl Host {
         from: SocketAddr,
         queued: LoginPermit,
         logins: Arc<LoginLimiter>,
-        converse: Arc<Converse>,
+        converse: Arc<ConnectionHandler>,
     ) -> io::Result<()> {
         let limits = *self.clients.limits();
         let login_until = Instant::now() + limits.hello;
@@ -150,7 +150,7 @@ impl Host {
     }
 }
 
-type Converse = dyn Fn(Connection) -> Later<io::Result<()>> + Send + Sync;
+type ConnectionHandler = dyn Fn(Connection) -> BoxedFuture<io::Result<()>> + Send + Sync;
 
 /// Completes when the newest session ends, or if there is none at `login_until`.
 async fn session_ended(
@@ -259,7 +259,7 @@ impl Connection {
         let reserved = match &mut self.memory {
             Some(memory) => memory
                 .resize(counted)
-                .map_err(|InUse { used, max, .. }| SessionError::TooManyBytes { used, max }),
+                .map_err(|LimitUsage { used, max, .. }| SessionError::TooManyBytes { used, max }),
             None if counted > 0 => Err(SessionError::LoginNeeded),
             None => Ok(()),
         };
@@ -283,7 +283,9 @@ impl Connection {
         let session = self.host.clients.open(login, self.from)?;
         let mut memory = session.buffer_memory();
         let held = self.memory.as_ref().map_or(0, Share::amount);
-        memory.resize(held).map_err(|InUse { used, max, .. }| SessionError::TooManyBytes { used, max })?;
+        memory
+            .resize(held)
+            .map_err(|LimitUsage { used, max, .. }| SessionError::TooManyBytes { used, max })?;
         self.memory = Some(memory);
         self.session.send_replace(Some(Arc::new(session)));
         self.entering = None;

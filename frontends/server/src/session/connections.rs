@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use tidelog_broker::{Broker, Budget, InUse, Share};
+use tidelog_broker::{Broker, Budget, LimitUsage, Share};
 use tidelog_wire::lengths::wide;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -31,7 +31,7 @@ impl Connections {
         let places = Arc::new(Semaphore::new(max));
         let watched = Arc::clone(&places);
         let read = move || {
-            Some(InUse { owner: None, used: wide(max - watched.available_permits()), max: wide(max) })
+            Some(LimitUsage { owner: None, used: wide(max - watched.available_permits()), max: wide(max) })
         };
         broker.report_limit(what, read, task);
         Self { places, shares: broker.budget(what, wide(max), task) }

@@ -9,8 +9,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// One address gets this part of the places.
@@ -27,12 +28,12 @@ pub struct LoginLimiter {
     places: usize,
     /// The places of one owner.
     own_max: usize,
-    taken: Mutex<Taken>,
+    taken: Mutex<PermitCounts>,
     freed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct PermitCounts {
     all: usize,
     by_owner: BTreeMap<Owner, usize>,
 }
@@ -84,7 +85,7 @@ impl LoginLimiter {
     }
 
     fn take(self: &Arc<Self>, owner: Owner) -> Option<LoginPermit> {
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.taken.lock();
         let own = taken.by_owner.get(&owner).copied().unwrap_or(0);
         if own >= self.own_max || taken.all >= self.places {
             return None;
@@ -97,7 +98,7 @@ impl LoginLimiter {
 
 impl Drop for LoginPermit {
     fn drop(&mut self) {
-        let mut taken = self.limiter.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.limiter.taken.lock();
         taken.all -= 1;
         match taken.by_owner.remove(&self.owner) {
             None | Some(0 | 1) => {}
@@ -140,6 +141,6 @@ mod tests {
         places.extend((3..=8).map(|last| flood(&format!("10.0.0.{last}"))));
         assert!(flood("10.0.0.9").is_empty(), "all places are taken");
         drop(places);
-        assert!(limiter.taken.lock().unwrap().by_owner.is_empty());
+        assert!(limiter.taken.lock().by_owner.is_empty());
     }
 }

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_broker::{Broker, BrokerError, Hashing};
+use tidelog_broker::{Broker, BrokerError, PasswordHasher};
 use tokio::time::timeout;
 
 use super::{Clients, Login, LoginLimiter, LoginPermit, SessionError};
@@ -37,7 +37,7 @@ pub(super) struct Passwords {
     of_addresses: Arc<LoginLimiter>,
     /// A client chooses the length of a name, so the limiter stores only its hash.
     names: RandomState,
-    hashing: Hashing,
+    hashing: PasswordHasher,
     failures: Lines,
 }
 

@@ -13,11 +13,12 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use tidelog_broker::{Broker, InUse, Later, Principal};
+use parking_lot::{Mutex, MutexGuard};
+use tidelog_broker::{BoxedFuture, Broker, LimitUsage, Principal};
 use tokio::time::Instant;
 
 /// The requests of a principal may run this long before other tasks get a turn.
@@ -99,11 +100,11 @@ impl ThreadShares {
         }))
     }
 
-    fn longest_line(&self) -> Option<InUse> {
+    fn longest_line(&self) -> Option<LimitUsage> {
         let (max, time) = WAITING_REPORTED;
         let crowded = |(owner, account): (&Principal, &Weak<Account>)| {
             let State { waiting, crowded_since, .. } = *account.upgrade()?.state();
-            (crowded_since?.elapsed() >= time).then(|| InUse {
+            (crowded_since?.elapsed() >= time).then(|| LimitUsage {
                 owner: Some(owner.clone()),
                 used: waiting,
                 max,
@@ -113,7 +114,7 @@ impl ThreadShares {
     }
 
     fn accounts(&self) -> MutexGuard<'_, BTreeMap<Principal, Weak<Account>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -128,7 +129,7 @@ impl ThreadShare {
 
     /// As [`ThreadShare::run`], for work that begins when the result is polled.
     #[must_use]
-    pub fn run_later<T: Send + 'static>(&self, work: Later<T>) -> Later<T> {
+    pub fn run_later<T: Send + 'static>(&self, work: BoxedFuture<T>) -> BoxedFuture<T> {
         let Some(account) = self.0.clone() else { return work };
         Box::pin(async move { account.run(pin!(work)).await })
     }
@@ -181,7 +182,7 @@ impl Account {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -18,7 +18,7 @@ use tidelog_tls::{Credentials, PemFile, Protocol};
 use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset, Partition, ProducerId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Records};
 
 /// A client for plain HTTP.
 pub(crate) fn http() -> reqwest::Client {
@@ -308,7 +308,7 @@ fn stamped_batch_of(values: &[String], stamp: Option<ProducerStamp>) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, limits);
     for value in values {
         let pushed = builder.push(TimestampMs(1), None, Some(value.as_bytes()), &[]).unwrap();
-        assert_eq!(pushed, Pushed::Taken);
+        assert_eq!(pushed, PushOutcome::Taken);
     }
     builder.build(stamp).unwrap().into_bytes()
 }

@@ -10,7 +10,7 @@ fn batch_with(value_bytes: usize) -> Bytes {
     let limits = BuilderLimits { batch_bytes_max: BATCH_BYTES_CAP, ..BuilderLimits::default() };
     let mut builder = BatchBuilder::new(Codec::None, limits);
     let value = vec![7_u8; value_bytes];
-    assert_eq!(builder.push(TimestampMs(1), None, Some(value.as_slice()), &[]).unwrap(), Pushed::Taken);
+    assert_eq!(builder.push(TimestampMs(1), None, Some(value.as_slice()), &[]).unwrap(), PushOutcome::Taken);
     builder.build(None).unwrap().into_bytes()
 }
 

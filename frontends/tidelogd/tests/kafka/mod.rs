@@ -22,7 +22,7 @@ use bytes::{Bytes, BytesMut};
 use tidelog_messages::kafka::*;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Records};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -99,7 +99,7 @@ fn stamped(range: Range<u32>, producer: Option<ProducerStamp>) -> Bytes {
     for number in range {
         let value = number.to_string();
         let time = TimestampMs(i64::from(number));
-        assert_eq!(builder.push(time, None, Some(value.as_bytes()), &[]).unwrap(), Pushed::Taken);
+        assert_eq!(builder.push(time, None, Some(value.as_bytes()), &[]).unwrap(), PushOutcome::Taken);
     }
     builder.build(producer).unwrap().into_bytes()
 }

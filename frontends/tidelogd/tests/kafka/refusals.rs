@@ -8,7 +8,7 @@ use super::*;
 fn compressed(codec: Codec, values: &[&[u8]]) -> Bytes {
     let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
     for value in values {
-        assert_eq!(builder.push(TimestampMs(1), Some(b"key"), Some(value), &[]).unwrap(), Pushed::Taken);
+        assert_eq!(builder.push(TimestampMs(1), Some(b"key"), Some(value), &[]).unwrap(), PushOutcome::Taken);
     }
 
     let batch = builder.build(None).unwrap();

@@ -36,7 +36,7 @@ impl Consumer {
         let found = ask!(self.client, 12, Fetch, request);
         assert_eq!(found.error_code, ErrorCode::NONE);
         self.id = found.session_id;
-        self.epoch = self.epoch + 1;
+        self.epoch += 1;
 
         let partitions = found.responses.into_iter().flat_map(|topic| topic.partitions);
         partitions

@@ -201,7 +201,10 @@ async fn a_batch_with_a_malformed_or_distant_delivery_time_is_refused() {
     let batch = |time: Option<&str>| {
         let mut builder = BatchBuilder::new(Codec::Lz4, BuilderLimits::default());
         for headers in [&[][..], &[(&b"tidelog-deliver-at"[..], time.map(str::as_bytes))]] {
-            assert_eq!(builder.push(TimestampMs(now), None, Some(b"job"), headers).unwrap(), Pushed::Taken);
+            assert_eq!(
+                builder.push(TimestampMs(now), None, Some(b"job"), headers).unwrap(),
+                PushOutcome::Taken
+            );
         }
         builder.build(None).unwrap().into_bytes()
     };

@@ -267,7 +267,7 @@ impl Admin<'_> {
                         best.filter(|(_, best)| breadth(best) >= breadth(&answer)).or(Some((node, answer)));
                 }
                 Ok(Err(reply)) if reply.retry == Retry::Never => {
-                    let what = request.name().to_owned();
+                    let what = request.description().to_owned();
                     failures.lasting = Some(ClientError::Refused { node, what, reply });
                 }
                 Ok(Err(reply)) => {

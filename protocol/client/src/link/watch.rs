@@ -11,12 +11,12 @@ const TICK: Duration = Duration::from_millis(25);
 
 /// Number of unanswered requests on all lanes.
 #[derive(Default)]
-pub(super) struct Owed {
+pub(super) struct UnansweredCount {
     count: AtomicUsize,
     first: Notify,
 }
 
-impl Owed {
+impl UnansweredCount {
     pub(super) fn more(&self) {
         if self.count.fetch_add(1, Ordering::Relaxed) == 0 {
             self.first.notify_one();
@@ -34,7 +34,7 @@ impl Owed {
 
 /// Closes `connection` when the node has sent nothing for `silence` while answers are outstanding.
 /// Counts in ticks. Returns when the connection ends.
-pub(super) async fn run(connection: quinn::Connection, owed: Arc<Owed>, silence: Duration) {
+pub(super) async fn run(connection: quinn::Connection, owed: Arc<UnansweredCount>, silence: Duration) {
     let mut seen = connection.stats().udp_rx.datagrams;
     let mut silent_for = Duration::ZERO;
     while connection.close_reason().is_none() {

@@ -6,9 +6,10 @@
 //! No flush removes a failure. Otherwise the flush of one task could hide it from another, as the `fsync` of Linux once did.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_wire::ids::{Offset, TimestampMs};
 use tokio::sync::oneshot;
 
@@ -98,13 +99,16 @@ impl Failures {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<ClientError>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
 /// The error for a record whose task has panicked, or whose runtime has stopped.
 pub(super) fn task_ended() -> ClientError {
-    ClientError::MayHaveCommitted { what: "Produce".to_owned(), last: "the producer's task ended".to_owned() }
+    ClientError::MayHaveCommitted {
+        what: "the request to append records".to_owned(),
+        last: "the producer's task ended".to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use tidelog_messages::protocol::{AnswerFrame, Retry};
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{Offset, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, Pushed};
+use tidelog_wire::records::{BatchBuilder, PushOutcome};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use super::{Delivered, Queued, QueuedRecord, Reporter};
+use super::{Delivered, QueueItem, QueuedRecord, Reporter};
 use crate::clock;
 use crate::error::ClientError;
-use crate::link::{Awaited, Link};
+use crate::link::{AnswerReceiver, Link};
 
 /// Callers that wait for the result of a batch.
 pub(super) struct Waiters {
@@ -58,7 +58,7 @@ pub(super) fn finish(flushes: Vec<oneshot::Sender<()>>) {
 }
 
 /// The batch that currently collects records.
-pub(super) struct Open {
+pub(super) struct OpenBatch {
     pub(super) builder: BatchBuilder,
     pub(super) waiters: Waiters,
     pub(super) since: Instant,
@@ -66,7 +66,7 @@ pub(super) struct Open {
     pub(super) skip_linger: bool,
 }
 
-impl Open {
+impl OpenBatch {
     pub(super) fn new(builder: BatchBuilder) -> Self {
         Self { builder, waiters: Waiters::new(), since: Instant::now(), skip_linger: false }
     }
@@ -74,8 +74,8 @@ impl Open {
     /// Adds a record. Returns it if the batch is full. Fails it if it cannot be sent.
     pub(super) fn take(&mut self, queued: QueuedRecord) -> Option<QueuedRecord> {
         match queued.record.push_to(&mut self.builder, clock::now()) {
-            Ok(Pushed::Full) => Some(queued),
-            Ok(Pushed::Taken) => {
+            Ok(PushOutcome::Full) => Some(queued),
+            Ok(PushOutcome::Taken) => {
                 let QueuedRecord { bytes, permit, reporter, record: _ } = queued;
                 self.waiters.bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
                 self.waiters.reporters.push(reporter);
@@ -96,7 +96,7 @@ impl Open {
 /// A sent batch that waits for its answer.
 pub(super) struct Attempt {
     pub(super) link: Arc<Link>,
-    pub(super) awaited: Awaited,
+    pub(super) awaited: AnswerReceiver,
     pub(super) until: Instant,
 }
 
@@ -146,10 +146,10 @@ impl Flight {
 }
 
 /// Fails a queued record because an earlier one failed. Completes a flush.
-pub(super) fn refuse(queued: Queued, cause: &ClientError) {
+pub(super) fn refuse(queued: QueueItem, cause: &ClientError) {
     match queued {
-        Queued::Record(record) => record.reporter.report(Err(earlier_failed(cause))),
-        Queued::Flush(done) => finish(vec![done]),
+        QueueItem::Record(record) => record.reporter.report(Err(earlier_failed(cause))),
+        QueueItem::Flush(done) => finish(vec![done]),
     }
 }
 
@@ -158,7 +158,7 @@ pub(super) fn earlier_failed(cause: &ClientError) -> ClientError {
 }
 
 fn may_have(cause: &ClientError) -> ClientError {
-    ClientError::MayHaveCommitted { what: "Produce".to_owned(), last: cause.reason() }
+    ClientError::MayHaveCommitted { what: "the request to append records".to_owned(), last: cause.reason() }
 }
 
 /// Sequence number after a batch. 0 follows `i32::MAX`.

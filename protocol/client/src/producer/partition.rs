@@ -28,8 +28,8 @@ use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::time::Instant;
 
-use super::flight::{Attempt, Flight, Open, earlier_failed, finish, refuse, sequence_after};
-use super::{Queued, QueuedRecord, Shared};
+use super::flight::{Attempt, Flight, OpenBatch, earlier_failed, finish, refuse, sequence_after};
+use super::{ProducerState, QueueItem, QueuedRecord};
 use crate::client::{HINTS_MAX, MISSING, is_leaderless};
 use crate::cluster::CallError;
 use crate::error::{ClientError, Outcome};
@@ -39,12 +39,12 @@ use crate::link::{Lane, Link, LinkError};
 const RECENT: Duration = Duration::from_secs(600);
 
 pub(super) struct Task {
-    shared: Arc<Shared>,
+    shared: Arc<ProducerState>,
     index: usize,
     log: LogId,
-    queue: mpsc::Receiver<Queued>,
+    queue: mpsc::Receiver<QueueItem>,
     closed: bool,
-    open: Option<Open>,
+    open: Option<OpenBatch>,
     /// Record that did not fit into `open`.
     carried: Option<QueuedRecord>,
     flights: VecDeque<Flight>,
@@ -63,16 +63,16 @@ pub(super) struct Task {
 
 enum Event {
     Answer(Result<Result<AnswerFrame, LinkError>, RecvError>),
-    Queued(Option<Queued>),
+    Queued(Option<QueueItem>),
     TimeUp,
 }
 
 impl Task {
     pub(super) const fn new(
-        shared: Arc<Shared>,
+        shared: Arc<ProducerState>,
         index: usize,
         log: LogId,
-        queue: mpsc::Receiver<Queued>,
+        queue: mpsc::Receiver<QueueItem>,
     ) -> Self {
         Self {
             shared,
@@ -140,10 +140,10 @@ impl Task {
         }
     }
 
-    fn take(&mut self, queued: Queued) {
+    fn take(&mut self, queued: QueueItem) {
         match queued {
-            Queued::Record(record) => self.carried = self.opened().take(record),
-            Queued::Flush(done) => match (&mut self.open, self.flights.back_mut()) {
+            QueueItem::Record(record) => self.carried = self.opened().take(record),
+            QueueItem::Flush(done) => match (&mut self.open, self.flights.back_mut()) {
                 (Some(open), _) => {
                     open.skip_linger = true;
                     open.waiters.flush(done);
@@ -155,11 +155,11 @@ impl Task {
         }
     }
 
-    fn opened(&mut self) -> &mut Open {
+    fn opened(&mut self) -> &mut OpenBatch {
         let options = &self.shared.options;
         // `Producer::send` has already checked the limit of the nodes.
         let limits = options.batch_limits(BATCH_BYTES_CAP);
-        self.open.get_or_insert_with(|| Open::new(BatchBuilder::new(options.codec, limits)))
+        self.open.get_or_insert_with(|| OpenBatch::new(BatchBuilder::new(options.codec, limits)))
     }
 
     /// Closes the open batch if it is ready and another batch may be in flight. Repeats this with
@@ -349,7 +349,7 @@ impl Task {
 
         let waited = self.shared.options.delivery_timeout.as_millis();
         let waited_ms = u64::try_from(waited).unwrap_or(u64::MAX);
-        let what = "Produce".to_owned();
+        let what = "the request to append records".to_owned();
         let last = self.shared.client.cluster.cause(&self.last_error());
         self.fail_all(&ClientError::Timeout { what, waited_ms, last });
         true
@@ -375,7 +375,7 @@ impl Task {
                     oldest_uncertain(&mut self.flights);
                     let unexpected = UnexpectedAnswer {
                         node: Some(link.node),
-                        what: "Produce",
+                        what: "the request to append records",
                         outcome: Outcome::Unknown,
                     };
                     Setback::Final(ClientError::UnexpectedAnswer(unexpected))
@@ -450,9 +450,11 @@ impl Task {
         }
 
         match reply.retry {
-            Retry::Never => {
-                Setback::Final(ClientError::Refused { node: link.node, what: "Produce".to_owned(), reply })
-            }
+            Retry::Never => Setback::Final(ClientError::Refused {
+                node: link.node,
+                what: "the request to append records".to_owned(),
+                reply,
+            }),
             Retry::Here { after_ms } => {
                 if is_leaderless(&reply.code) {
                     cluster.set_leader(channel, self.log, None);
@@ -514,7 +516,7 @@ impl Task {
             open.waiters.fail(&if is_oldest { cause.clone() } else { earlier_failed(cause) });
         }
         if let Some(carried) = self.carried.take() {
-            refuse(Queued::Record(carried), cause);
+            refuse(QueueItem::Record(carried), cause);
         }
 
         // Bounded by the size of the queue, so that the loop ends even if callers keep sending.

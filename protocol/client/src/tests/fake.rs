@@ -158,7 +158,7 @@ async fn serve(endpoint: quinn::Endpoint, node: Node) {
         tokio::spawn(async move {
             let Ok(connection) = incoming.await else { return };
             let slots = Arc::new(Semaphore::new(usize::try_from(node.requests_max()).unwrap()));
-            let shared = Shared { node, connection: connection.clone(), slots };
+            let shared = ConnectionState { node, connection: connection.clone(), slots };
             let mut first = true;
             while let Ok((send, receive)) = connection.accept_bi().await {
                 tokio::spawn(stream(shared.clone(), send, receive, first));
@@ -170,7 +170,7 @@ async fn serve(endpoint: quinn::Endpoint, node: Node) {
 
 /// State that the streams of a connection share: slots for requests in progress.
 #[derive(Clone)]
-struct Shared {
+struct ConnectionState {
     node: Node,
     connection: quinn::Connection,
     slots: Arc<Semaphore>,
@@ -178,7 +178,12 @@ struct Shared {
 
 /// Like a real node, starts a request only when a slot is free, and does not read from the stream
 /// until then. Only fetches are answered out of order here.
-async fn stream(shared: Shared, send: quinn::SendStream, mut receive: quinn::RecvStream, mut greet: bool) {
+async fn stream(
+    shared: ConnectionState,
+    send: quinn::SendStream,
+    mut receive: quinn::RecvStream,
+    mut greet: bool,
+) {
     let mut received = BytesMut::new();
     let send = Arc::new(tokio::sync::Mutex::new(send));
     loop {
@@ -220,7 +225,7 @@ async fn stream(shared: Shared, send: quinn::SendStream, mut receive: quinn::Rec
 
 /// Returns `false` when the stream has ended.
 async fn answer(
-    shared: Shared,
+    shared: ConnectionState,
     send: Arc<tokio::sync::Mutex<quinn::SendStream>>,
     request: RequestFrame,
     _slot: OwnedSemaphorePermit,

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_messages::protocol::{TakeRequest, Taken, TakenLog};
+use tidelog_messages::protocol::{TakeRequest, TakeResult, TakenLog};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 use tidelog_wire::records::{Record, Records};
@@ -34,8 +34,9 @@ pub struct Job {
 /// Checks the answer of `node` to `request`, and returns its jobs.
 pub(super) fn jobs_of(
     node: NodeId,
+    channel: &str,
     request: &TakeRequest,
-    taken: &Taken,
+    taken: &TakeResult,
     mut payload: Bytes,
 ) -> Result<Vec<Job>, ClientError> {
     let wrong = |why: String| ClientError::WrongRecords { node, why };
@@ -46,9 +47,7 @@ pub(super) fn jobs_of(
         let log = *log;
         let bytes = usize::try_from(*bytes).unwrap_or(usize::MAX);
         if log.generation != request.generation || bytes > payload.len() {
-            return Err(wrong(format!(
-                "log {log} is of another channel, or lacks some of its {bytes} bytes"
-            )));
+            return Err(wrong(format!("{log:#} is of another channel, or lacks some of its {bytes} bytes")));
         }
 
         let mut batches = payload.split_to(bytes);
@@ -56,9 +55,16 @@ pub(super) fn jobs_of(
         let mut locked = offsets.flat_map(|(all, count)| all.map(move |one| (Offset(one), count))).peekable();
         while let Some(&(offset, _)) = locked.peek() {
             let batch = AnyBatch::take_first(&mut batches, BatchLimits::CAP)
-                .map_err(|source| ClientError::BadBatch { log, offset, node, source })?
-                .ok_or_else(|| wrong(format!("offset {offset} of log {log} is locked, but has no record")))?;
-            let unreadable = |source| ClientError::BadRecords { log, offset, source };
+                .map_err(|source| ClientError::BadBatch {
+                    channel: channel.to_owned(),
+                    log,
+                    offset,
+                    node,
+                    source,
+                })?
+                .ok_or_else(|| wrong(format!("offset {offset} of {log:#} is locked, but has no record")))?;
+            let unreadable =
+                |source| ClientError::BadRecords { channel: channel.to_owned(), log, offset, source };
             for record in Records::of(&batch).map_err(unreadable)? {
                 let record = record.map_err(unreadable)?;
                 // A record of more than 16 MiB comes with its whole batch, which is compressed.
@@ -69,7 +75,7 @@ pub(super) fn jobs_of(
                 let Some((_, deliveries)) = locked.next().filter(|(offset, _)| *offset == record.offset)
                 else {
                     return Err(wrong(format!(
-                        "offset {} of log {log} is not the next locked one",
+                        "offset {} of {log:#} is not the next locked one",
                         record.offset
                     )));
                 };
@@ -87,7 +93,7 @@ pub(super) fn jobs_of(
         }
 
         if !batches.is_empty() {
-            return Err(wrong(format!("log {log} has {} bytes after its locked records", batches.len())));
+            return Err(wrong(format!("{log:#} has {} bytes after its locked records", batches.len())));
         }
     }
 
@@ -99,10 +105,10 @@ pub(super) fn jobs_of(
 
 #[cfg(test)]
 mod tests {
-    use tidelog_messages::protocol::Acquired;
+    use tidelog_messages::protocol::AcquiredRange;
     use tidelog_wire::batch::Codec;
     use tidelog_wire::ids::{Generation, LeaderEpoch, Partition, TimestampMs};
-    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+    use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
     use super::*;
 
@@ -110,18 +116,21 @@ mod tests {
     fn batch() -> Vec<u8> {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         for _ in 0..3 {
-            assert_eq!(builder.push(TimestampMs(1), None, Some(b"value"), &[]).unwrap(), Pushed::Taken);
+            assert_eq!(builder.push(TimestampMs(1), None, Some(b"value"), &[]).unwrap(), PushOutcome::Taken);
         }
         builder.build(None).unwrap().stamped_bytes(Offset(10), LeaderEpoch(1)).to_vec()
     }
 
     fn read(batch: Vec<u8>, locked: &[(u64, u64, u32)], records_max: u32) -> Result<Vec<Job>, ClientError> {
         let log = LogId { generation: Generation(1), partition: Partition(0) };
-        let range =
-            |&(first, last, deliveries)| Acquired { first: Offset(first), last: Offset(last), deliveries };
+        let range = |&(first, last, deliveries)| AcquiredRange {
+            first: Offset(first),
+            last: Offset(last),
+            deliveries,
+        };
         let bytes = batch.len().try_into().unwrap();
         let acquired = locked.iter().map(range).collect();
-        let taken = Taken { logs: vec![TakenLog { log, bytes, acquired }], ..Taken::default() };
+        let taken = TakeResult { logs: vec![TakenLog { log, bytes, acquired }], ..TakeResult::default() };
         let group = "g".to_owned();
         let generation = log.generation;
         let request = TakeRequest {
@@ -132,7 +141,7 @@ mod tests {
             wait_ms: 0,
             acknowledgements: Vec::new(),
         };
-        jobs_of(NodeId(0), &request, &taken, batch.into())
+        jobs_of(NodeId(0), "jobs", &request, &taken, batch.into())
     }
 
     #[test]

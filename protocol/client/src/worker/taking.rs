@@ -51,7 +51,7 @@ const LOGS_MAX: usize = 64;
 /// What a node has answered to a take or a probe.
 #[derive(Debug)]
 enum TakeAnswer {
-    Jobs(Unclaimed),
+    Jobs(UnclaimedJobs),
     /// The node has locked nothing, but it has a record.
     Work,
     Nothing,
@@ -62,14 +62,14 @@ enum TakeAnswer {
 
 /// Jobs on their way to the caller. Dropping them returns their records.
 #[derive(Debug)]
-struct Unclaimed {
+struct UnclaimedJobs {
     subscription: Arc<Subscription>,
     jobs: Vec<Job>,
     /// See [`Subscription::takes`].
     take: Option<watch::Receiver<()>>,
 }
 
-impl Drop for Unclaimed {
+impl Drop for UnclaimedJobs {
     fn drop(&mut self) {
         if !self.jobs.is_empty()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
@@ -88,7 +88,7 @@ impl Drop for Unclaimed {
 
 /// The result of a request that outlives one call.
 #[derive(Debug)]
-enum News {
+enum BackgroundResult {
     Probe(NodeId, TakeAnswer),
     Metadata(Result<Option<ChannelInfo>, ClientError>),
 }
@@ -107,7 +107,7 @@ pub(super) struct Taker {
     stayed: u32,
     /// The nodes with a probe in flight.
     probed: BTreeSet<NodeId>,
-    background: JoinSet<News>,
+    background: JoinSet<BackgroundResult>,
     /// When to fetch the metadata. `None` while that request is in flight.
     metadata_due: Option<Instant>,
     /// Since when no partition has had a known leader.
@@ -225,7 +225,7 @@ impl Taker {
     fn follow_background(&mut self) -> Result<(), ClientError> {
         while let Some(Ok(news)) = self.background.try_join_next() {
             // This answer may be old, so the node may have records by now.
-            if let News::Probe(node, TakeAnswer::Nothing) = news {
+            if let BackgroundResult::Probe(node, TakeAnswer::Nothing) = news {
                 self.make_ready(node);
             }
             self.learn(news)?;
@@ -243,7 +243,7 @@ impl Taker {
                     if !matches!(found, TakeAnswer::Work) {
                         sleep_until(now + PAUSE).await;
                     }
-                    News::Probe(node, found)
+                    BackgroundResult::Probe(node, found)
                 });
             }
         }
@@ -252,7 +252,9 @@ impl Taker {
             self.background.spawn(async move {
                 let Subscription { client, channel, .. } = &*subscription;
                 let found = client.cluster.refresh(Some(vec![channel.clone()]), now + client.attempt()).await;
-                News::Metadata(found.map(|info| info.channels.into_iter().find(|one| one.name == *channel)))
+                BackgroundResult::Metadata(
+                    found.map(|info| info.channels.into_iter().find(|one| one.name == *channel)),
+                )
             });
         }
     }
@@ -287,9 +289,9 @@ impl Taker {
             let is_confirmed = matches!(&frame.answer, Ok(Answer::Queues(QueueAnswer::Taken(taken))) if taken.is_acknowledged);
             let found = match frame.answer {
                 Ok(Answer::Queues(QueueAnswer::Taken(taken))) => {
-                    match jobs_of(node, &take, &taken, frame.payload) {
+                    match jobs_of(node, &subscription.channel, &take, &taken, frame.payload) {
                         Ok(jobs) if !jobs.is_empty() => {
-                            TakeAnswer::Jobs(Unclaimed { subscription, jobs, take: pending })
+                            TakeAnswer::Jobs(UnclaimedJobs { subscription, jobs, take: pending })
                         }
                         Ok(_) if taken.has_work => TakeAnswer::Work,
                         Ok(_) => TakeAnswer::Nothing,
@@ -303,7 +305,7 @@ impl Taker {
                     }
                     (_, Retry::Never) => TakeAnswer::Error(ClientError::Refused {
                         node,
-                        what: request.name().to_owned(),
+                        what: request.description().to_owned(),
                         reply,
                     }),
                     (_, _) => TakeAnswer::Unknown,
@@ -332,13 +334,13 @@ impl Taker {
         Ok(None)
     }
 
-    fn learn(&mut self, news: News) -> Result<(), ClientError> {
+    fn learn(&mut self, news: BackgroundResult) -> Result<(), ClientError> {
         let found = match news {
-            News::Probe(node, found) => {
+            BackgroundResult::Probe(node, found) => {
                 self.probed.remove(&node);
                 return self.note(node, found).map(drop);
             }
-            News::Metadata(found) => found,
+            BackgroundResult::Metadata(found) => found,
         };
 
         self.metadata_due = Some(Instant::now() + PAUSE);

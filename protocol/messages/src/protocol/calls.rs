@@ -108,7 +108,7 @@ impl From<ErrorReply> for RequestError {
 pub struct UnexpectedAnswer {
     /// The caller of a [`Cluster`] does not know the node.
     pub node: Option<NodeId>,
-    /// The name of the request.
+    /// The request in words.
     pub what: &'static str,
     /// Whether the request took effect.
     pub outcome: Outcome,

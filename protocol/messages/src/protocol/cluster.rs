@@ -81,12 +81,12 @@ pub struct WantedReplica {
     /// Node of the replica.
     pub node: NodeId,
     /// Its wanted role.
-    pub want: Want,
+    pub want: WantedRole,
 }
 
 /// Wanted role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Want {
+pub enum WantedRole {
     /// Votes and counts towards a quorum.
     Voter,
     /// Receives entries, but does not vote.
@@ -100,11 +100,11 @@ impl MemberGroup {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let has = |list: &[ReplicaId], replica: &WantedReplica| list.contains(&replica.replica);
-        let wanted = self.wanted.iter().filter(|replica| replica.want != Want::Gone);
+        let wanted = self.wanted.iter().filter(|replica| replica.want != WantedRole::Gone);
         let fits = self.wanted.iter().all(|replica| match replica.want {
-            Want::Voter => has(&self.voters, replica),
-            Want::Learner => has(&self.learners, replica),
-            Want::Gone => !has(&self.voters, replica) && !has(&self.learners, replica),
+            WantedRole::Voter => has(&self.voters, replica),
+            WantedRole::Learner => has(&self.learners, replica),
+            WantedRole::Gone => !has(&self.voters, replica) && !has(&self.learners, replica),
         });
         fits && wanted.count() == self.voters.len() + self.learners.len()
     }

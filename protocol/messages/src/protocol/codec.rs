@@ -119,7 +119,7 @@ pub fn encode_answer(
 /// A request that one node passes to another for its client. It has no frame, because an RPC between nodes
 /// carries it. Its first byte is 0 or 1, which tells it from the messages about transactions in the same RPC.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Forwarded {
+pub struct ForwardedRequest {
     /// The client. `None` if the node asks for itself.
     pub principal: Option<Principal>,
     /// The client's certificate, if it has one. The receiver may know a revocation that the sender does not.
@@ -134,7 +134,7 @@ pub struct Forwarded {
     pub is_observer: bool,
 }
 
-impl Forwarded {
+impl ForwardedRequest {
     /// Encodes the request.
     ///
     /// # Errors

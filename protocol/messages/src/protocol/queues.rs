@@ -253,7 +253,7 @@ pub enum AcknowledgeType {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum QueueAnswer {
     /// To `Take`. The payload has the batches of the logs, in their order.
-    Taken(Taken),
+    Taken(TakeResult),
     /// To `List`, by name.
     Listed(Vec<ShareGroupSummary>),
     /// To `Describe`. `None` if there is no such group.
@@ -275,7 +275,7 @@ pub enum QueueAnswer {
     /// To `CheckLetters`: whether the log has each of the first offsets. The list may be empty.
     CheckedLetters(LetterGaps, Vec<bool>),
     /// To a `Take` that a node has forwarded. Such an answer has no payload, so the batches are here.
-    TakenWithBatches(Taken, Vec<Vec<u8>>),
+    TakenWithBatches(TakeResult, Vec<Vec<u8>>),
 }
 
 /// Where a log with dead letters may have gaps.
@@ -291,7 +291,7 @@ pub struct LetterGaps {
 
 /// The records that one request has locked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Taken {
+pub struct TakeResult {
     /// The token with which the worker acknowledges them. No other request gets the same one.
     pub holder: u64,
     /// How long the locks last, in milliseconds.
@@ -314,12 +314,12 @@ pub struct TakenLog {
     /// Size of its batches in the payload. They have exactly the locked records.
     pub bytes: u32,
     /// The locked records, in ascending order.
-    pub acquired: Vec<Acquired>,
+    pub acquired: Vec<AcquiredRange>,
 }
 
 /// The locked records `first..=last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Acquired {
+pub struct AcquiredRange {
     /// The first offset.
     pub first: Offset,
     /// The last offset.

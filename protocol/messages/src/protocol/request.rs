@@ -235,7 +235,7 @@ pub enum OffsetSpec {
 }
 
 impl Request {
-    /// Name of the request in errors and logs.
+    /// Name of the request in metrics and logs.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -271,7 +271,7 @@ impl Request {
             Self::Append(_) => "Append",
             Self::Archive => "Archive",
             Self::Backup { .. } => "Backup",
-            // Errors and logs have always had this name.
+            // Metrics and logs have always had this name.
             Self::Barrier { .. } => "Cut",
             Self::Health(_) => "Health",
             Self::Events(_) => "Events",
@@ -284,6 +284,57 @@ impl Request {
             Self::Queues(request) => request.name(),
             Self::AddZone { .. } => "AddZone",
             Self::RemoveZone { .. } => "RemoveZone",
+        }
+    }
+
+    /// The request in words, for error messages: "the request to delete a channel".
+    #[must_use]
+    pub const fn description(&self) -> &'static str {
+        match self {
+            Self::Metadata { .. } => "the request for metadata",
+            Self::DeleteChannel { .. } => "the request to delete a channel",
+            Self::Trim { .. } => "the request to delete records",
+            Self::InitProducer => "the request for a producer id",
+            Self::Produce { .. } | Self::ProduceIf { .. } => "the request to append records",
+            Self::Fetch(_) => "the request to fetch records",
+            Self::OffsetAt { .. } => "the request to look up an offset",
+            Self::NodeStatus { .. } => "the request for the status of a node",
+            Self::ChainAt { .. } => "the request for the chain of a partition",
+            Self::TransferLeader { .. } => "the request to transfer a leadership",
+            Self::CreateChannels { .. } => "the request to create channels",
+            Self::Cluster => "the request for the members of the cluster",
+            Self::ClusterName { .. } => "the request about the name of the cluster",
+            Self::DrainNode { .. } => "the request to remove a node",
+            Self::ForgetNode { .. } => "the request to finish the removal of a node",
+            Self::Rebalance { .. } => "the request to rebalance",
+            Self::Balance(_) => "the request about the balance of the cluster",
+            Self::SetCursor { .. } => "the request to change a cursor",
+            Self::Cursors { .. } => "the request for cursors",
+            Self::Echo { .. } => "the request for an echo",
+            Self::KeepNode { .. } => "the request to cancel the removal of a node",
+            Self::MoveVotes { .. } => "the request to move the votes off a node",
+            Self::Verify { .. } => "the request to verify a partition",
+            Self::Settings { .. } => "the request for the settings of a channel",
+            Self::ConfigureChannel { .. } => "the request to configure a channel",
+            Self::Consumers(_) => "the request about consumer groups",
+            Self::Access(_) => "the request about access control",
+            Self::Copy { .. } => "the request to append copied records",
+            Self::CopyKeys(_) => "the request about the keys of copied records",
+            Self::Append(_) => "the forwarded request to append records",
+            Self::Archive => "the request about the archive",
+            Self::Backup { .. } => "the request for a step of a backup",
+            Self::Barrier { .. } => "the request for the barrier of a backup",
+            Self::Health(_) => "the request about the health of the cluster",
+            Self::Events(_) => "the request for events",
+            Self::Usage(_) => "the request about usage",
+            Self::Search(_) => "the request to search records",
+            Self::Mirror(_) => "the request about a mirror",
+            Self::Keys(_) => "the request about encryption keys",
+            Self::Config(_) => "the request about cluster settings",
+            Self::Transactions(_) => "the request about transactions",
+            Self::Queues(_) => "the request about share groups",
+            Self::AddZone { .. } => "the request to add a zone",
+            Self::RemoveZone { .. } => "the request to remove a zone",
         }
     }
 

@@ -40,7 +40,7 @@ pub enum SearchAnswer {
     /// To `Bounds`.
     Bounds(Vec<LogBounds>),
     /// To `Scan`.
-    Scanned(Scanned),
+    Scanned(ScanResult),
 }
 
 /// What to read from a channel.
@@ -370,7 +370,7 @@ pub struct Scan {
 
 /// The result of a [`Scan`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Scanned {
+pub struct ScanResult {
     /// In the direction of the scan.
     pub items: Vec<ScanItem>,
     /// The offsets that are left.

@@ -95,8 +95,11 @@ impl<T> TypedRequest<T> {
         F: Future<Output = Result<Answer, E>>,
     {
         let Self { request, payload, content } = self;
-        let unexpected =
-            UnexpectedAnswer { node: None, what: request.name(), outcome: Outcome::unanswered(&request) };
+        let unexpected = UnexpectedAnswer {
+            node: None,
+            what: request.description(),
+            outcome: Outcome::unanswered(&request),
+        };
         let answer = send(request, payload).await?;
         Ok(content(answer).ok_or(unexpected)?)
     }

@@ -151,7 +151,7 @@ pub enum UsageAnswer {
     /// One page.
     NodeGroups(CoordinatedGroups),
     /// One for each position. `None` if the node does not lead its log.
-    NodeUnread(Vec<Option<Unread>>),
+    NodeUnread(Vec<Option<UnreadRecords>>),
     /// The oldest sample first, and the time of the node's clock.
     NodeHistory { samples: Vec<Sample>, now: TimestampMs },
     /// As many as fit into one answer, the stuck ones first.
@@ -341,7 +341,7 @@ pub struct ReadPosition {
 
 /// The records behind a [`ReadPosition`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Unread {
+pub struct UnreadRecords {
     /// The high watermark.
     pub end: Offset,
     /// Offsets from the position, or from the log start if that is higher, to the high watermark.

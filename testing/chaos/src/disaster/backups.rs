@@ -14,7 +14,7 @@ use tokio::process::Child;
 
 use super::model::{Backup, DIRTY_RATIO, Harm, Model, POLICY};
 use super::plan::Feature;
-use super::site::{Listed, Ran};
+use super::site::{BackupList, CommandOutput};
 use super::steps::Step;
 use super::store::{Damage, Object};
 use super::world::World;
@@ -24,12 +24,12 @@ use crate::error::{ChaosError, Result};
 const INTERRUPTED: &str = "interrupted";
 /// The channel whose compaction the test waits for.
 const TABLE: &str = "table";
-/// Pause between the records of [`During::Appends`].
+/// Pause between the records of [`BackupActivity::Appends`].
 const APPEND_EVERY: Duration = Duration::from_millis(200);
 
 /// What happens during a backup.
 #[derive(Clone, Copy)]
-pub(super) enum During<'a> {
+pub(super) enum BackupActivity<'a> {
     Steps(&'a [Step]),
     /// Records arrive in this log until the backup ends.
     Appends(&'a str, LogId),
@@ -55,8 +55,8 @@ impl World<'_> {
         self.site.cluster.spawn(&[&["backup"], arguments].concat())
     }
 
-    pub(super) async fn end_backup(&self, command: Child) -> Result<Ran> {
-        let ran = Ran::of(command).await;
+    pub(super) async fn end_backup(&self, command: Child) -> Result<CommandOutput> {
+        let ran = CommandOutput::of(command).await;
         self.site.cluster.relays.values().for_each(|relay| relay.delay_new_clients(Duration::ZERO));
         ran
     }
@@ -71,10 +71,10 @@ impl World<'_> {
 
     /// Takes a backup, and the steps `during` it.
     pub(super) async fn back_up(&mut self, during: &[Step]) -> Result<()> {
-        self.back_up_during(During::Steps(during)).await
+        self.back_up_during(BackupActivity::Steps(during)).await
     }
 
-    pub(super) async fn back_up_during(&mut self, during: During<'_>) -> Result<()> {
+    pub(super) async fn back_up_during(&mut self, during: BackupActivity<'_>) -> Result<()> {
         let name = format!("backup-{}", self.unique());
         let must_fail = !self.site.store.is_available();
         let may_fail =
@@ -93,13 +93,13 @@ impl World<'_> {
         let mut command = self.begin_backup(&["--name", &name, "--wait-seconds", wait])?;
         match during {
             // A step may end an outage.
-            During::Steps(steps) => {
+            BackupActivity::Steps(steps) => {
                 for step in steps.iter().filter(|_| !must_fail) {
                     tokio::time::sleep(Duration::from_millis(self.rng.u64(..100))).await;
                     Box::pin(self.take(*step)).await?;
                 }
             }
-            During::Appends(channel, log) => {
+            BackupActivity::Appends(channel, log) => {
                 while tokio::time::timeout(APPEND_EVERY, command.wait()).await.is_err() {
                     self.append_batch(channel, log, 1).await?;
                 }
@@ -150,7 +150,7 @@ impl World<'_> {
         self.history.note("begin a backup, and interrupt it");
         let command = self.site.cluster.spawn(&["backup", "--name", INTERRUPTED])?;
         let within = Duration::from_millis(self.rng.u64(..600));
-        tokio::time::timeout(within, Ran::of(command)).await.ok().transpose().map(drop)
+        tokio::time::timeout(within, CommandOutput::of(command)).await.ok().transpose().map(drop)
     }
 
     pub(super) async fn delete_backup(&mut self) -> Result<()> {
@@ -200,7 +200,7 @@ impl World<'_> {
 }
 
 /// The violations in a list of backups. It has the successful ones, and none that failed or was deleted.
-pub(super) fn check_list(model: &Model, listed: &Listed) -> Vec<String> {
+pub(super) fn check_list(model: &Model, listed: &BackupList) -> Vec<String> {
     let mut names: BTreeSet<&str> = listed.backups.iter().map(|backup| backup.name.as_str()).collect();
     names.remove(INTERRUPTED);
     let mut found = Vec::new();

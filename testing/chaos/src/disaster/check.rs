@@ -24,7 +24,9 @@ use std::ops::Range;
 use serde::Deserialize;
 use tidelog_wire::ids::{Generation, LogId, Partition};
 
-use super::model::{Backup, Channel, Content, Harm, Log, Model, Observed, Reader, Records, State, Written};
+use super::model::{
+    Backup, Channel, Content, Harm, Log, LogHistory, Model, Observation, Reader, Records, State,
+};
 
 /// The output of `tidelog restore --json`.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -52,11 +54,11 @@ pub(super) struct ReportedLog {
     pub(super) lost: Vec<[u64; 2]>,
     pub(super) removed: Vec<[u64; 2]>,
     /// Older releases do not print it.
-    covered: Option<Covered>,
+    covered: Option<CoverageEnd>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
-struct Covered {
+struct CoverageEnd {
     offset: u64,
 }
 
@@ -75,7 +77,7 @@ impl ReportedLog {
 
 /// What a restore has to return.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Expected<'a> {
+pub(super) struct ExpectedRestore<'a> {
     model: &'a Model,
     window: &'a [State],
     /// What the store has harmed since the backup.
@@ -92,7 +94,7 @@ pub(super) struct Expected<'a> {
     pub(super) is_repeated: bool,
 }
 
-impl<'a> Expected<'a> {
+impl<'a> ExpectedRestore<'a> {
     /// For a restore of `backup`, or of the newest state if it is `None`.
     pub(super) fn new(model: &'a Model, backup: Option<&'a Backup>) -> Self {
         let since = backup.or(model.backups.last());
@@ -136,7 +138,7 @@ impl<'a> Expected<'a> {
     pub(super) fn check(
         mut self,
         report: &Report,
-        observed: &Observed,
+        observed: &Observation,
         archived: &[(LogId, Range<u64>)],
     ) -> Vec<String> {
         if self.may_not_know() || self.may_fail() && !report.complete {
@@ -224,7 +226,7 @@ impl<'a> Expected<'a> {
         generation: Generation,
         channel: &Channel,
         report: &Report,
-        observed: &Observed,
+        observed: &Observation,
     ) -> Vec<String> {
         let of_state = |state: &'a State| state.channels.get(name).filter(|it| it.generation == generation);
         let versions: Vec<Option<&Channel>> = self.window.iter().map(of_state).collect();
@@ -274,7 +276,8 @@ pub(super) fn check_running(
     let (Some(channel), Some(written)) = (model.now.channels.get(name), model.logs.get(&id)) else {
         return vec![format!("{name} must not be there")];
     };
-    let expected = Expected { window: &[], harms: &[], has_backup: true, ..Expected::new(model, None) };
+    let expected =
+        ExpectedRestore { window: &[], harms: &[], has_backup: true, ..ExpectedRestore::new(model, None) };
     let versions = vec![channel.logs.get(&id.partition)];
     let reported = &ReportedLog::default();
     let check = LogCheck { expected: &expected, id, versions, written, compacted_to: 0, reported };
@@ -287,12 +290,12 @@ pub(super) fn check_running(
 
 /// What one log has to contain.
 struct LogCheck<'a> {
-    expected: &'a Expected<'a>,
+    expected: &'a ExpectedRestore<'a>,
     /// The log in the lost cluster.
     id: LogId,
     /// Its state at each moment of the window.
     versions: Vec<Option<&'a Log>>,
-    written: &'a Written,
+    written: &'a LogHistory,
     /// Records below this offset may have replaced older ones, even if they are newer than the restored state. The
     /// nodes can replace a harmed segment only by its compacted form.
     compacted_to: u64,
@@ -342,7 +345,7 @@ impl LogCheck<'_> {
 
     /// The violation if the record at `offset` is absent. `first` are the offsets at the first moment.
     fn absent(&self, offset: u64, first: &Range<u64>, log: &Log) -> Option<&'static str> {
-        let Expected { harms, named, moments, is_excused, .. } = *self.expected;
+        let ExpectedRestore { harms, named, moments, is_excused, .. } = *self.expected;
         let is_named = named.is_some();
         let is_lost = self.reported.lost.iter().any(|[from, to]| (*from..*to).contains(&offset));
         let removable = self.written.removable_at.range(..moments).next_back().map_or(0, |(_, below)| *below);

@@ -71,14 +71,14 @@ fn build(stamp: ProducerStamp, records: &[Content], marker: &str) -> Result<Batc
 
 /// A producer with transactions, in the protocol of KIP-890. That needs no lasting connection.
 #[derive(Debug)]
-pub(super) struct Transactional<'a> {
+pub(super) struct TransactionalProducer<'a> {
     kafka: &'a Kafka,
     id: String,
     /// Its producer id and epoch.
     run: (i64, i16),
 }
 
-impl<'a> Transactional<'a> {
+impl<'a> TransactionalProducer<'a> {
     pub(super) async fn new(kafka: &'a Kafka, id: String) -> Result<Self> {
         Ok(Self { kafka, run: kafka.init(Some(id.clone())).await?, id })
     }

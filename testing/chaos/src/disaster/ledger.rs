@@ -20,12 +20,12 @@ use fastrand::Rng;
 use serde::Deserialize;
 use tidelog_wire::ids::{LogId, Partition};
 
-use super::kafka::{Kafka, Transactional, retry};
+use super::kafka::{Kafka, TransactionalProducer, retry};
 use super::model::Content;
 use super::plan::Feature;
 use super::steps::Step;
 use super::store::Damage;
-use super::world::{Lost, World, ensure_none};
+use super::world::{LostCluster, World, ensure_none};
 use crate::error::{ChaosError, Result};
 
 /// Its first partitions are the outputs. Then each worker has one as its input.
@@ -56,7 +56,7 @@ pub(super) struct Ledger {
 }
 
 /// What the workers share with the operator.
-struct Shared {
+struct WorkerContext {
     kafka: Kafka,
     entries: RefCell<Vec<Vec<Entry>>>,
     backups: Cell<usize>,
@@ -75,12 +75,12 @@ struct WorkerResults {
 #[derive(Debug, Deserialize)]
 struct Report {
     complete: bool,
-    transactions: Option<Ended>,
+    transactions: Option<EndedTransactions>,
     may_lack_dead_letters: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Ended {
+struct EndedTransactions {
     may_be_torn: Option<String>,
 }
 
@@ -92,11 +92,11 @@ fn record(worker: u32, number: i64) -> Content {
     Content { timestamp: number, key: Some(name_of(worker).into()), value: None }
 }
 
-impl Shared {
+impl WorkerContext {
     async fn work(&self, worker: u32, mut rng: Rng) -> Result<()> {
         let mut plain = self.kafka.new_producer().await?;
         let input = Partition(OUTPUTS + worker);
-        let mut producer = Transactional::new(&self.kafka, name_of(worker)).await?;
+        let mut producer = TransactionalProducer::new(&self.kafka, name_of(worker)).await?;
         for number in (1..).take_while(|_| !self.is_over.get()) {
             let offset = self.kafka.produce(&mut plain, CHANNEL, input, &[record(worker, number)]).await?;
             let offset = offset.ok_or_else(|| ChaosError::broken("an input is refused".to_owned()))?;
@@ -135,7 +135,7 @@ impl World<'_> {
         let first = self.model.current_logs().into_iter().find(|(channel, _)| channel == CHANNEL);
         let (_, log) = first.ok_or_else(|| ChaosError::broken("the ledger has no log".to_owned()))?;
         let entries = RefCell::new(vec![Vec::new(); index(WORKERS)]);
-        let shared = Shared {
+        let shared = WorkerContext {
             kafka: self.site.kafka.clone(),
             entries,
             backups: Cell::new(0),
@@ -147,12 +147,12 @@ impl World<'_> {
         Ok(Ledger { entries: shared.entries.take(), backups, log })
     }
 
-    async fn back_up_ledger(&mut self, shared: &Shared) -> Result<Vec<usize>> {
+    async fn back_up_ledger(&mut self, shared: &WorkerContext) -> Result<Vec<usize>> {
         let mut backups = Vec::new();
         for number in 1..=BACKUPS {
             shared.progress().await?;
             if number == 2 {
-                let stalled = Transactional::new(&shared.kafka, name_of(WORKERS)).await?;
+                let stalled = TransactionalProducer::new(&shared.kafka, name_of(WORKERS)).await?;
                 stalled.write(CHANNEL, Partition(0), record(WORKERS, 1)).await?;
             }
 
@@ -179,7 +179,7 @@ impl World<'_> {
     }
 
     /// Restores the ledger from each backup, from the newest state, and after the loss of an object.
-    pub(super) async fn restore_ledger(&mut self, ledger: &Ledger, lost: &Lost) -> Result<()> {
+    pub(super) async fn restore_ledger(&mut self, ledger: &Ledger, lost: &LostCluster) -> Result<()> {
         // Only a restore of everything may claim that it tears nothing.
         for backup in ledger.backups.iter().copied() {
             let is_all = Some(&backup) == ledger.backups.last();
@@ -210,7 +210,7 @@ impl World<'_> {
     /// Restores everything, or else the ledger under a new name. Sometimes a first attempt is interrupted.
     async fn restore_once(
         &mut self,
-        lost: &Lost,
+        lost: &LostCluster,
         backup: Option<usize>,
         is_all: bool,
     ) -> Result<(Report, Vec<WorkerResults>)> {

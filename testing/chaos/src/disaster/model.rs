@@ -99,7 +99,7 @@ pub(super) enum Reader {
 
 /// What a log has ever had, and what its settings have ever allowed.
 #[derive(Debug, Default)]
-pub(super) struct Written {
+pub(super) struct LogHistory {
     pub(super) records: Records,
     /// The records of its source, if it was restored. A compaction may have hidden some of them before the
     /// test read the log, and the archive still has these.
@@ -119,7 +119,7 @@ pub(super) struct Written {
     pub(super) has_local_limit: bool,
 }
 
-impl Written {
+impl LogHistory {
     fn expire(&mut self, now: Instant) {
         let expired = self.retention.removable(now);
         self.has_expired |= expired > 0;
@@ -156,7 +156,7 @@ impl Harm {
 
 /// What a reader has found in a running cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Observed {
+pub(super) struct Observation {
     pub(super) state: State,
     pub(super) records: BTreeMap<LogId, Records>,
 }
@@ -167,7 +167,7 @@ pub(super) struct Model {
     pub(super) now: State,
     /// Every state so far, from the empty cluster on.
     pub(super) moments: Vec<State>,
-    pub(super) logs: BTreeMap<LogId, Written>,
+    pub(super) logs: BTreeMap<LogId, LogHistory>,
     pub(super) backups: Vec<Backup>,
     pub(super) harms: Vec<Harm>,
 }
@@ -222,7 +222,7 @@ impl Model {
             // The newest state may have older settings than records.
             written.retention.revive();
             written.expire(now);
-            let Written { removable, removable_at, retention, ages_from, .. } = written;
+            let LogHistory { removable, removable_at, retention, ages_from, .. } = written;
             for (_, below) in removable_at.range_mut(ages_from.unwrap_or(usize::MAX)..) {
                 *below = retention.too_old(now).max(*below);
             }
@@ -231,7 +231,7 @@ impl Model {
     }
 
     /// Continues with the restored copy of the cluster `lost`, after its check. Ages count from when the restore `began`.
-    pub(super) fn adopt(&mut self, observed: Observed, lost: &Self, began: Instant) {
+    pub(super) fn adopt(&mut self, observed: Observation, lost: &Self, began: Instant) {
         for (log, records) in observed.records {
             let written = self.logs.entry(log).or_default();
             written.retention.send(records.keys().next_back().map_or(0, |last| last + 1), began);

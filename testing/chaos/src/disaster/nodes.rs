@@ -8,7 +8,7 @@ use std::time::Duration;
 use tidelog_wire::ids::{Incarnation, LogId};
 use tokio::time::sleep;
 
-use super::backups::During;
+use super::backups::BackupActivity;
 use super::kafka::retry;
 use super::model::RETENTION_MS;
 use super::plan::Feature;
@@ -174,7 +174,7 @@ impl World<'_> {
             self.history.note(&format!("DAMAGE a record of {channel} on node {node}"));
             self.history.used(Feature::DamagedSegment);
         }
-        self.back_up_during(During::Appends(&channel, log)).await?;
+        self.back_up_during(BackupActivity::Appends(&channel, log)).await?;
         self.read(&channel, log).await
     }
 

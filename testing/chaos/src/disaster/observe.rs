@@ -9,15 +9,15 @@ use tidelog_messages::protocol::OffsetSpec;
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::kafka::retry;
-use super::model::{Channel, Content, Fact, GROUPS, Log, Observed, PREFIXES, Reader, Records};
+use super::model::{Channel, Content, Fact, GROUPS, Log, Observation, PREFIXES, Reader, Records};
 use super::plan::SETTINGS;
 use super::site::Site;
 use crate::error::Result;
 
 impl Site {
     /// Reads everything. It tries `passwords` for each user, in this order.
-    pub(super) async fn observe(&self, passwords: &[(String, String)]) -> Result<Observed> {
-        let mut observed = Observed::default();
+    pub(super) async fn observe(&self, passwords: &[(String, String)]) -> Result<Observation> {
+        let mut observed = Observation::default();
         for info in retry("lists its channels", async || self.client.metadata(None).await).await?.channels {
             let ChannelInfo { name, generation, partitions, .. } = info;
             let mut logs = BTreeMap::new();

@@ -18,7 +18,7 @@ use super::kafka::{Kafka, retry};
 use super::model::{Content, Reader, SEGMENT_BYTES};
 use super::plan::{Feature, TINY_BYTES};
 use super::queues::queues_of;
-use super::world::{Lost, World, ensure_none};
+use super::world::{LostCluster, World, ensure_none};
 use crate::error::{ChaosError, Result};
 
 const TASKS: &str = "tasks";
@@ -178,7 +178,7 @@ impl World<'_> {
         self.delete(RESULTS).await
     }
 
-    pub(super) async fn restore_pipeline(&mut self, lost: &Lost) -> Result<()> {
+    pub(super) async fn restore_pipeline(&mut self, lost: &LostCluster) -> Result<()> {
         for backup in BACKUPS {
             let tasks = format!("tasks-of-{backup}");
             let results = format!("results-of-{backup}");

@@ -10,17 +10,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::backups::check_list;
-use super::check::{Expected, Report};
-use super::model::{Observed, RETENTION_RECORDS};
-use super::site::{Listed, Ran};
-use super::world::{Lost, World, ensure_none};
+use super::check::{ExpectedRestore, Report};
+use super::model::{Observation, RETENTION_RECORDS};
+use super::site::{BackupList, CommandOutput};
+use super::world::{LostCluster, World, ensure_none};
 use crate::error::{ChaosError, Result};
 
 /// Time in which every node applies what a restore has changed.
 const SETTLED: Duration = Duration::from_secs(2);
 
 impl World<'_> {
-    pub(super) async fn restore(&mut self, lost: &mut Lost) -> Result<()> {
+    pub(super) async fn restore(&mut self, lost: &mut LostCluster) -> Result<()> {
         let backups: Vec<_> = lost.model.backups.iter().filter(|backup| !backup.is_deleted).collect();
         let backup = self.rng.choice(backups).filter(|_| self.rng.bool()).cloned();
         let url = lost.store.url();
@@ -29,7 +29,7 @@ impl World<'_> {
             self.write_early().await?;
         }
         if !lost.model.backups.is_empty() {
-            let listed: Listed =
+            let listed: BackupList =
                 self.site.ask(&["backup", "list", "--from", &url, "--cluster", &lost.name]).await?;
             ensure_none(check_list(&lost.model, &listed))?;
         }
@@ -57,11 +57,11 @@ impl World<'_> {
             "restores of the newest state"
         });
 
-        let report =
-            self.result(&self.site.run(&arguments).await?, Expected::new(&lost.model, backup.as_ref()))?;
-        let mut check = |observed: &Observed| {
+        let report = self
+            .result(&self.site.run(&arguments).await?, ExpectedRestore::new(&lost.model, backup.as_ref()))?;
+        let mut check = |observed: &Observation| {
             lost.model.age_copies();
-            let mut expected = Expected::new(&lost.model, backup.as_ref());
+            let mut expected = ExpectedRestore::new(&lost.model, backup.as_ref());
             expected.is_repeated = mishap <= 2;
             expected.check(&report, &self.restored_part(observed), &archived)
         };
@@ -80,7 +80,7 @@ impl World<'_> {
     }
 
     /// Runs a restore that has no reason to be incomplete.
-    pub(super) async fn must_restore(&mut self, lost: &Lost, arguments: &[&str]) -> Result<()> {
+    pub(super) async fn must_restore(&mut self, lost: &LostCluster, arguments: &[&str]) -> Result<()> {
         let url = lost.store.url();
         let ran = self
             .site
@@ -130,7 +130,7 @@ impl World<'_> {
     }
 
     /// A client creates a lost channel again, and writes to it. The operator deletes it after a restore.
-    async fn restore_onto_other_records(&mut self, lost: &Lost, arguments: &[&str]) -> Result<()> {
+    async fn restore_onto_other_records(&mut self, lost: &LostCluster, arguments: &[&str]) -> Result<()> {
         let Some((name, channel)) = self.rng.choice(&lost.model.now.channels) else { return Ok(()) };
         self.history.count("restores onto a channel with other records");
         self.create(name, u32::try_from(channel.logs.len()).unwrap_or(1), &[]).await?;
@@ -150,7 +150,7 @@ impl World<'_> {
     }
 
     /// The result that a restore has printed. Without one, it has to have restored nothing.
-    fn result(&mut self, ran: &Ran, expected: Expected<'_>) -> Result<Report> {
+    fn result(&mut self, ran: &CommandOutput, expected: ExpectedRestore<'_>) -> Result<Report> {
         let report: Option<Report> = ran.json();
         self.history.note(&format!("{} {report:?}", ran.text()));
         let report = match (report, ran.code) {
@@ -183,7 +183,7 @@ impl World<'_> {
     }
 
     /// `observed` without the channels that clients have created before the restore.
-    fn restored_part(&self, observed: &Observed) -> Observed {
+    fn restored_part(&self, observed: &Observation) -> Observation {
         let mut part = observed.clone();
         part.state.channels.retain(|name, _| !self.model.now.channels.contains_key(name));
         part

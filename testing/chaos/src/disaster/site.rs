@@ -29,13 +29,13 @@ const SETTINGS: [&str; 2] = ["--segment-bytes=64KiB", "--raft-tick-ms=50"];
 
 /// A command that has ended.
 #[derive(Debug)]
-pub(super) struct Ran {
+pub(super) struct CommandOutput {
     pub(super) code: Option<i32>,
     stdout: Vec<u8>,
     stderr: String,
 }
 
-impl Ran {
+impl CommandOutput {
     pub(super) async fn of(child: Child) -> Result<Self> {
         let late = |_| ChaosError::Late { what: "a command ends".to_owned(), seconds: COMMAND_MAX.as_secs() };
         let output = tokio::time::timeout(COMMAND_MAX, child.wait_with_output()).await.map_err(late)?;
@@ -63,7 +63,7 @@ impl Ran {
 
 /// The output of `tidelog backup list --json`.
 #[derive(Debug, Deserialize)]
-pub(super) struct Listed {
+pub(super) struct BackupList {
     cluster: String,
     pub(super) backups: Vec<ListedBackup>,
 }
@@ -120,7 +120,7 @@ impl Site {
         cluster.start_all(&nodes, StartMode::Bootstrap).await?;
 
         let mut site = Self { cluster, dir, nodes, client, kafka, store, name: String::new() };
-        site.name = site.ask::<Listed>(&["backup", "list"]).await?.cluster;
+        site.name = site.ask::<BackupList>(&["backup", "list"]).await?.cluster;
         Ok(site)
     }
 
@@ -154,8 +154,8 @@ impl Site {
         }
     }
 
-    pub(super) async fn run(&self, arguments: &[&str]) -> Result<Ran> {
-        Ran::of(self.cluster.spawn(arguments)?).await
+    pub(super) async fn run(&self, arguments: &[&str]) -> Result<CommandOutput> {
+        CommandOutput::of(self.cluster.spawn(arguments)?).await
     }
 
     /// Repeats a command until it succeeds, and returns its result.

@@ -94,7 +94,7 @@ impl Ground {
 }
 
 /// A cluster whose nodes are lost.
-pub(super) struct Lost {
+pub(super) struct LostCluster {
     pub(super) model: Model,
     pub(super) store: Store,
     /// Its name in the archive.
@@ -102,7 +102,7 @@ pub(super) struct Lost {
     at: Instant,
 }
 
-impl Lost {
+impl LostCluster {
     /// The flag that tells a restore when it was lost.
     pub(super) fn time_flag(&self) -> String {
         format!("--lost-at={}s", self.at.elapsed().as_secs() + 1)
@@ -292,7 +292,7 @@ impl<'a> World<'a> {
     }
 
     /// Starts the next cluster, with the old certificates or new ones.
-    async fn replace(&mut self, ground: &mut Ground, number: u64) -> Result<Lost> {
+    async fn replace(&mut self, ground: &mut Ground, number: u64) -> Result<LostCluster> {
         let mut store = self.site.store.clone();
         let at = Instant::now();
         if self.rng.bool() {
@@ -309,7 +309,7 @@ impl<'a> World<'a> {
         let site = ground.start(number, store, &mut self.rng, self.history).await?;
         let Site { store, name, .. } = std::mem::replace(&mut self.site, site);
         self.enable_keys().await?;
-        Ok(Lost { model: std::mem::replace(&mut self.model, Model::new()), store, name, at })
+        Ok(LostCluster { model: std::mem::replace(&mut self.model, Model::new()), store, name, at })
     }
 
     /// A number that this seed has not used yet.

@@ -12,8 +12,8 @@ use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{
@@ -21,6 +21,7 @@ use fuser::{
     Generation, INodeNo, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, Session, TimeOrNow, WriteFlags,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_engine::storage::{EntryKind, read_whole};
 
@@ -152,7 +153,7 @@ impl Drop for Disk {
 }
 
 fn start(disk: &SimDisk, sync: &Arc<Sync>, folder: &Path) -> io::Result<BackgroundSession> {
-    let served = Served { tree: Mutex::new(Tree::new(disk.storage())), sync: Arc::clone(sync) };
+    let served = FuseHandler { tree: Mutex::new(Tree::new(disk.storage())), sync: Arc::clone(sync) };
     let mut config = Config::default();
     config.mount_options =
         vec![MountOption::FSName("tidelog-chaos".to_owned()), MountOption::NoAtime, MountOption::NoExec];
@@ -160,14 +161,14 @@ fn start(disk: &SimDisk, sync: &Arc<Sync>, folder: &Path) -> io::Result<Backgrou
 }
 
 /// Answers the requests of the kernel.
-struct Served {
+struct FuseHandler {
     tree: Mutex<Tree>,
     sync: Arc<Sync>,
 }
 
-impl Served {
+impl FuseHandler {
     fn tree(&self) -> MutexGuard<'_, Tree> {
-        self.tree.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tree.lock()
     }
 
     fn attributes(&self, facts: Facts) -> FileAttr {
@@ -231,7 +232,7 @@ fn errno(error: &io::Error) -> Errno {
     NUMBERS.iter().find(|(kind, _)| *kind == error.kind()).map_or(Errno::EIO, |(_, errno)| *errno)
 }
 
-impl Filesystem for Served {
+impl Filesystem for FuseHandler {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         self.entered(text(name).and_then(|name| self.tree().look_up(parent.0, name)), reply);
     }

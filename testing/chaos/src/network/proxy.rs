@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::UdpSocket;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -31,12 +32,12 @@ pub(crate) struct NodeAddresses {
 /// A running proxy. Dropping it stops it.
 #[derive(Debug)]
 pub(crate) struct Proxy {
-    shared: Arc<Shared>,
+    shared: Arc<ProxyState>,
     _tasks: JoinSet<()>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ProxyState {
     nodes: BTreeMap<u64, NodeAddresses>,
     sockets: BTreeMap<u64, UdpSocket>,
     rules: Mutex<Rules>,
@@ -56,7 +57,7 @@ impl Proxy {
             sockets.insert(*node, bind(addresses.advertised)?);
         }
 
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ProxyState {
             nodes,
             sockets,
             rules: Mutex::default(),
@@ -74,7 +75,7 @@ impl Proxy {
 
     /// The rules of the network. Changes apply from the next datagram on.
     pub(crate) fn rules(&self) -> MutexGuard<'_, Rules> {
-        self.shared.rules.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.rules.lock()
     }
 
     /// Number of forwarded and of dropped datagrams so far.
@@ -90,7 +91,7 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket)
 }
 
-impl Shared {
+impl ProxyState {
     /// Receives the datagrams for node `to`.
     async fn receive(self: Arc<Self>, to: u64, mut rng: Rng) {
         let Some(socket) = self.sockets.get(&to) else { return };
@@ -100,7 +101,7 @@ impl Shared {
             let Ok((len, source)) = socket.recv_from(&mut buffer).await else { continue };
             let sender = self.nodes.iter().find(|(_, addresses)| addresses.own == source);
             let (Some((from, _)), Some(datagram)) = (sender, buffer.get(..len)) else { continue };
-            let delay = self.rules.lock().unwrap_or_else(PoisonError::into_inner).delay(*from, to, &mut rng);
+            let delay = self.rules.lock().delay(*from, to, &mut rng);
 
             match delay {
                 None => self.count_lost(),

@@ -20,7 +20,7 @@ use super::proxy::{DATAGRAM_BYTES, LATE_MAX, NodeAddresses, bind};
 const IDLE_MAX: Duration = Duration::from_secs(15);
 
 /// A datagram, and when it arrived.
-type Arrived = (Instant, Vec<u8>);
+type TimedDatagram = (Instant, Vec<u8>);
 
 /// A running relay. Dropping it stops it.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Relay {
 
 async fn listen(front: Arc<UdpSocket>, node: SocketAddr, delay: watch::Receiver<Duration>) {
     let mut buffer = vec![0; DATAGRAM_BYTES];
-    let mut clients = BTreeMap::<_, mpsc::Sender<Arrived>>::new();
+    let mut clients = BTreeMap::<_, mpsc::Sender<TimedDatagram>>::new();
     loop {
         let Ok((len, client)) = front.recv_from(&mut buffer).await else { continue };
         clients.retain(|_, queue| !queue.is_closed());
@@ -71,7 +71,7 @@ async fn carry(
     client: SocketAddr,
     node: SocketAddr,
     delay: Duration,
-    mut requests: mpsc::Receiver<Arrived>,
+    mut requests: mpsc::Receiver<TimedDatagram>,
 ) {
     let Ok(back) = bind(SocketAddr::new(node.ip(), 0)) else { return };
     let forward = async {

@@ -20,7 +20,7 @@ use tidelog_wire::ids::{LogId, NodeId, Offset};
 use tokio::time::Instant;
 
 use super::{create, fill, lacking, mib, resident_mib, segments, start};
-use crate::check::{Checked, logs_of};
+use crate::check::{CheckReport, logs_of};
 use crate::cluster::{Cluster, ProcessSignal, StartMode};
 use crate::error::Result;
 use crate::run::RunFlags;
@@ -90,7 +90,7 @@ pub(crate) async fn run(
     let snapshots = count("tidelog_snapshots_installed_total");
 
     bar.set_message("comparing every segment");
-    let mut checked = Checked::default();
+    let mut checked = CheckReport::default();
     let kept = logs_of(&client.metadata(None).await?.channels);
     cluster.stop_all().await?;
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use tidelog_archive::{Archive, ArchiveId, ArchivedSegment, Check, download, remote};
+use tidelog_archive::{Archive, ArchiveId, ArchivedSegment, CheckDepth, download, remote};
 use tidelog_engine::directory::Options;
 use tidelog_engine::log::AppendStamp;
 use tidelog_engine::replica::{Engine, EntryId, LogConfig, SegmentFile};
@@ -26,7 +26,7 @@ use tokio::runtime::Runtime;
 
 use super::embedded::log;
 use super::records::batch;
-use crate::scenario::{Broken, Result, Scenario, data, formatted, holds};
+use crate::scenario::{Breach, Result, Scenario, data, formatted, holds};
 
 const CLUSTER: ClusterId = ClusterId(1);
 const ARCHIVE: ArchiveId = ArchiveId { cluster: CLUSTER, origin: Incarnation(1) };
@@ -48,7 +48,7 @@ pub(super) enum Step {
 
 /// A workload of the archive.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Archived {
+pub(super) struct ArchiveWorkload {
     pub(super) name: &'static str,
     pub(super) steps: &'static [Step],
 }
@@ -65,31 +65,31 @@ pub(super) struct Guarantee {
 }
 
 /// A node that uses the archive.
-pub(super) struct Running {
+pub(super) struct RunningArchive {
     archive: Archive,
     runtime: Runtime,
 }
 
 /// A sealed segment of the node.
-struct Sealed {
+struct SealedSegment {
     file: SegmentFile,
     bytes: Bytes,
 }
 
-type Tell<'a> = &'a dyn Fn(Guarantee);
+type GuaranteeSink<'a> = &'a dyn Fn(Guarantee);
 
 /// The segments of the log, which are the same in all runs.
-fn sealed() -> Result<&'static [Sealed]> {
-    static SEALED: OnceLock<Result<Vec<Sealed>>> = OnceLock::new();
+fn sealed() -> Result<&'static [SealedSegment]> {
+    static SEALED: OnceLock<Result<Vec<SealedSegment>>> = OnceLock::new();
     SEALED.get_or_init(write_log).as_deref().map_err(Clone::clone)
 }
 
-fn write_log() -> Result<Vec<Sealed>> {
+fn write_log() -> Result<Vec<SealedSegment>> {
     let disk = formatted()?;
     let options = Options { reserve_bytes: 0, ..Options::new(TimestampMs(1)) };
-    let engine = Engine::open(disk.storage(), data(), options).map_err(Broken::by("open the engine"))?;
+    let engine = Engine::open(disk.storage(), data(), options).map_err(Breach::by("open the engine"))?;
     let config = LogConfig { segment_bytes: LogConfig::SEGMENT_BYTES_MIN, epoch_base: 0 };
-    let (mut writer, _) = engine.open_log(LOG, config, None).map_err(Broken::by("open a log"))?;
+    let (mut writer, _) = engine.open_log(LOG, config, None).map_err(Breach::by("open a log"))?;
 
     for number in 1..=BATCHES {
         let stamp = AppendStamp {
@@ -98,51 +98,51 @@ fn write_log() -> Result<Vec<Sealed>> {
             leader_epoch: LeaderEpoch(1),
             chain: None,
         };
-        writer.append(&batch(number, 1, 1_000)?, stamp).map_err(Broken::by("append"))?;
+        writer.append(&batch(number, 1, 1_000)?, stamp).map_err(Breach::by("append"))?;
     }
 
-    writer.sync_target().run().map_err(Broken::by("sync"))?;
-    let files = engine.segment_files(LOG, &writer.state()).map_err(Broken::by("list the segments"))?;
+    writer.sync_target().run().map_err(Breach::by("sync"))?;
+    let files = engine.segment_files(LOG, &writer.state()).map_err(Breach::by("list the segments"))?;
     let read = |file: SegmentFile| {
         let bytes = read_whole(&disk, &engine.segment_path(LOG, file.base), file.len);
-        Ok(Sealed { file, bytes: bytes.map_err(Broken::by("read a segment"))?.into() })
+        Ok(SealedSegment { file, bytes: bytes.map_err(Breach::by("read a segment"))?.into() })
     };
     files.into_iter().filter(|file| file.sealed).map(read).collect()
 }
 
-impl Running {
+impl RunningArchive {
     fn new(storage: &Arc<dyn Storage>) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let archive = Archive::new(remote::in_directory(Arc::clone(storage), data().to_path_buf()), ARCHIVE);
-        Ok(Self { archive, runtime: runtime.map_err(Broken::by("start a runtime"))? })
+        Ok(Self { archive, runtime: runtime.map_err(Breach::by("start a runtime"))? })
     }
 
-    fn upload(&self, Sealed { file, bytes }: &Sealed) -> Result<()> {
+    fn upload(&self, SealedSegment { file, bytes }: &SealedSegment) -> Result<()> {
         let read = |range: std::ops::Range<u64>| {
             let [start, end] = [range.start, range.end].map(|at| usize::try_from(at).unwrap_or(usize::MAX));
             let read = bytes.slice(start..end);
             async move { Ok(read) }
         };
-        let uploaded = match self.runtime.block_on(self.archive.verify(&file.into(), Check::Lengths)) {
+        let uploaded = match self.runtime.block_on(self.archive.verify(&file.into(), CheckDepth::Lengths)) {
             Err(error) if error.is_loss() => {
                 self.runtime.block_on(self.archive.upload(file, Offset::ZERO, read))
             }
             verified => verified,
         };
-        uploaded.map(|_| ()).map_err(Broken::by("upload a segment"))
+        uploaded.map(|_| ()).map_err(Breach::by("upload a segment"))
     }
 
     fn store_checkpoint(&self, index: u64) -> Result<()> {
         let at = EntryId { term: Term(1), index: RaftIndex(index) };
         let stored = self.archive.store_checkpoint(None, GROUP, at, checkpoint(index));
-        self.runtime.block_on(stored).map_err(Broken::by("store a checkpoint"))
+        self.runtime.block_on(stored).map_err(Breach::by("store a checkpoint"))
     }
 
     /// Checks what a restore would find, and returns it.
     fn check(&self, known: &Guarantee) -> Result<Guarantee> {
         let sealed = sealed()?;
         let listed =
-            self.runtime.block_on(self.archive.all_segments(LOG)).map_err(Broken::by("list the archive"))?;
+            self.runtime.block_on(self.archive.all_segments(LOG)).map_err(Breach::by("list the archive"))?;
         let numbers: BTreeMap<ArchivedSegment, usize> =
             sealed.iter().map(|sealed| ArchivedSegment::from(&sealed.file)).zip(0..).collect();
         let mut complete = BTreeSet::new();
@@ -150,7 +150,7 @@ impl Running {
         for segment in listed {
             let number = numbers.get(&segment).copied();
             let number =
-                number.ok_or_else(|| Broken("the archive has a segment that nobody has".to_owned()))?;
+                number.ok_or_else(|| Breach("the archive has a segment that nobody has".to_owned()))?;
             let scratch = SimDisk::new(1);
             let path = Path::new("/copy");
             let copied = self.runtime.block_on(async {
@@ -158,9 +158,9 @@ impl Running {
                 download(&self.archive, &manifest, &scratch, path).await
             });
 
-            copied.map_err(Broken::by(&format!("restore segment {number}")))?;
+            copied.map_err(Breach::by(&format!("restore segment {number}")))?;
             let bytes =
-                read_whole(&scratch, path, u64::MAX).map_err(Broken::by("read a restored segment"))?;
+                read_whole(&scratch, path, u64::MAX).map_err(Breach::by("read a restored segment"))?;
             let expected = sealed.get(number).map(|sealed| &sealed.bytes);
             holds(expected.is_some_and(|expected| *expected == bytes), || {
                 format!("the archive changed segment {number}")
@@ -174,7 +174,7 @@ impl Running {
         let lost = known.complete.difference(&complete).find(|number| !known.uncertain.contains(number));
         holds(lost.is_none(), || format!("the archive lost a segment: {lost:?}"))?;
         let newest = self.runtime.block_on(self.archive.newest_checkpoint(GROUP));
-        let newest = newest.map_err(Broken::by("read the checkpoints"))?;
+        let newest = newest.map_err(Breach::by("read the checkpoints"))?;
         holds(newest.loss.is_none(), || format!("a checkpoint is damaged: {:?}", newest.loss))?;
 
         let newest = newest.whole;
@@ -188,20 +188,20 @@ impl Running {
         Ok(Guarantee { complete, uncertain: BTreeSet::new(), checkpoint: index, asked: index })
     }
 
-    fn step(&self, step: Step, known: &mut Guarantee, tell: Tell<'_>) -> Result<()> {
+    fn step(&self, step: Step, known: &mut Guarantee, tell: GuaranteeSink<'_>) -> Result<()> {
         match step {
             Step::Upload(number) | Step::Remove(number) => {
                 known.uncertain.insert(number);
                 tell(known.clone());
                 let sealed = sealed()?.get(number);
-                let sealed = sealed.ok_or_else(|| Broken(format!("there is no segment {number}")))?;
+                let sealed = sealed.ok_or_else(|| Breach(format!("there is no segment {number}")))?;
                 if matches!(step, Step::Upload(_)) {
                     self.upload(sealed)?;
                     known.complete.insert(number);
                 } else {
                     let segment = ArchivedSegment::from(&sealed.file);
                     let removed = self.runtime.block_on(self.archive.remove(&segment));
-                    removed.map_err(Broken::by("remove a segment"))?;
+                    removed.map_err(Breach::by("remove a segment"))?;
                     known.complete.remove(&number);
                 }
                 known.uncertain.remove(&number);
@@ -225,34 +225,39 @@ fn checkpoint(index: u64) -> Bytes {
     Bytes::from(index.to_be_bytes().repeat(len.div_ceil(8)))
 }
 
-impl Scenario for Archived {
+impl Scenario for ArchiveWorkload {
     type Guarantee = Guarantee;
-    type Held = Running;
+    type Process = RunningArchive;
 
     fn name(&self) -> &'static str {
         self.name
     }
 
-    fn work(&self, storage: &Arc<dyn Storage>, tell: Tell<'_>) -> Result<()> {
-        let mut running = Running::new(storage)?;
+    fn work(&self, storage: &Arc<dyn Storage>, tell: GuaranteeSink<'_>) -> Result<()> {
+        let mut running = RunningArchive::new(storage)?;
         let mut known = Guarantee::default();
         for step in self.steps {
             if matches!(step, Step::Restart) {
-                running = Running::new(storage)?;
+                running = RunningArchive::new(storage)?;
             }
             running.step(*step, &mut known, tell)?;
         }
         Ok(())
     }
 
-    fn open(&self, storage: &Arc<dyn Storage>, guarantee: &Guarantee) -> Result<(Running, Guarantee)> {
-        let running = Running::new(storage)?;
+    fn open(&self, storage: &Arc<dyn Storage>, guarantee: &Guarantee) -> Result<(RunningArchive, Guarantee)> {
+        let running = RunningArchive::new(storage)?;
         let found = running.check(guarantee)?;
         Ok((running, found))
     }
 
     /// Uploads every segment. So interrupted uploads are continued, and those after a removal begin again.
-    fn continue_work(&self, held: &mut Running, guarantee: &Guarantee, tell: Tell<'_>) -> Result<Guarantee> {
+    fn continue_work(
+        &self,
+        held: &mut RunningArchive,
+        guarantee: &Guarantee,
+        tell: GuaranteeSink<'_>,
+    ) -> Result<Guarantee> {
         let mut known = guarantee.clone();
         for number in 0..sealed()?.len() {
             held.step(Step::Upload(number), &mut known, tell)?;

@@ -12,7 +12,7 @@ use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{Generation, LeaderEpoch, LogId, Offset, Partition, TimestampMs};
 
 use super::records::{LogGuarantee, batch};
-use crate::scenario::{Broken, Result, Scenario, data, holds};
+use crate::scenario::{Breach, Result, Scenario, data, holds};
 
 /// Small, so that creating the disk reserve takes only a few operations.
 const RESERVE_BYTES: u64 = 4 << 10;
@@ -48,7 +48,7 @@ pub(super) enum Step {
 
 /// A workload of embedded logs.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Embedded {
+pub(super) struct EmbeddedWorkload {
     pub(super) name: &'static str,
     pub(super) steps: &'static [Step],
     pub(super) segment_bytes: u64,
@@ -57,7 +57,7 @@ pub(super) struct Embedded {
 }
 
 /// Reports a new guarantee.
-type Tell<'a> = &'a dyn Fn(Guarantee);
+type GuaranteeSink<'a> = &'a dyn Fn(Guarantee);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Guarantee {
@@ -69,38 +69,38 @@ pub(super) struct Guarantee {
     sent: u64,
 }
 
-pub(super) struct Running {
+pub(super) struct RunningEngine {
     engine: Arc<Engine>,
     logs: BTreeMap<LogId, BatchLog>,
 }
 
-impl Embedded {
+impl EmbeddedWorkload {
     /// A workload with segments of the smallest size.
     pub(super) const fn small(name: &'static str, steps: &'static [Step]) -> Self {
         Self { name, steps, segment_bytes: LogConfig::SEGMENT_BYTES_MIN, skips_recovered_sync: false }
     }
 
-    fn start(&self, storage: &Arc<dyn Storage>) -> Result<Running> {
+    fn start(&self, storage: &Arc<dyn Storage>) -> Result<RunningEngine> {
         let options = Options { reserve_bytes: RESERVE_BYTES, ..Options::new(TimestampMs(1)) };
         let engine =
-            Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
-        Ok(Running { engine, logs: BTreeMap::new() })
+            Engine::open(Arc::clone(storage), data(), options).map_err(Breach::by("open the engine"))?;
+        Ok(RunningEngine { engine, logs: BTreeMap::new() })
     }
 
-    fn open_log(&self, running: &mut Running, log: LogId) -> Result<BatchLog> {
+    fn open_log(&self, running: &mut RunningEngine, log: LogId) -> Result<BatchLog> {
         let config = LogConfig { segment_bytes: self.segment_bytes, epoch_base: 0 };
         play(self.skips_recovered_sync.then_some(Defect::SkipKeptDataSync));
         let opened = running.engine.open_log(log, config);
         play(None);
-        let (shared, _) = opened.map_err(Broken::by(&format!("open log {log}")))?;
+        let (shared, _) = opened.map_err(Breach::by(&format!("open log {log}")))?;
         running.logs.insert(log, shared.clone());
         Ok(shared)
     }
 
     /// Checks that nothing is left of a removed log, and that a new log starts empty.
-    fn is_gone(&self, running: &mut Running, storage: &Arc<dyn Storage>, log: LogId) -> Result<()> {
-        let names = storage.list(data()).map_err(Broken::by("list the data directory"))?;
-        let there = running.engine.logs_on_disk().map_err(Broken::by("list the logs"))?;
+    fn is_gone(&self, running: &mut RunningEngine, storage: &Arc<dyn Storage>, log: LogId) -> Result<()> {
+        let names = storage.list(data()).map_err(Breach::by("list the data directory"))?;
+        let there = running.engine.logs_on_disk().map_err(Breach::by("list the logs"))?;
         let is_left = there.contains(&log) || names.iter().any(|entry| entry.name.starts_with("removed-"));
         holds(!is_left, || format!("files of the removed log {log} are left"))?;
         LogGuarantee::default().check(&self.open_log(running, log)?.reader())?;
@@ -110,16 +110,16 @@ impl Embedded {
 
     /// Appends one batch. Reports that it may be there, and later that it must be.
     fn append(
-        running: &Running,
+        running: &RunningEngine,
         guarantee: &mut Guarantee,
         log: LogId,
         records: u32,
         bytes: usize,
         durable: bool,
-        tell: Tell<'_>,
+        tell: GuaranteeSink<'_>,
     ) -> Result<()> {
         let failed = || format!("append to log {log}");
-        let shared = running.logs.get(&log).ok_or_else(|| Broken(format!("log {log} is not open")))?;
+        let shared = running.logs.get(&log).ok_or_else(|| Breach(format!("log {log} is not open")))?;
         guarantee.sent = guarantee.sent.saturating_add(1);
 
         let batch = batch(guarantee.sent, records, bytes)?;
@@ -129,9 +129,9 @@ impl Embedded {
 
         let now = TimestampMs(i64::try_from(guarantee.sent).unwrap_or(i64::MAX));
         let appended = if durable { shared.append_durable(&batch, now) } else { shared.append(&batch, now) };
-        let appended = appended.map_err(Broken::by(&failed()))?;
+        let appended = appended.map_err(Breach::by(&failed()))?;
         if appended.base_offset != base {
-            return Err(Broken(format!("{}: offset {} instead of {base}", failed(), appended.base_offset)));
+            return Err(Breach(format!("{}: offset {} instead of {base}", failed(), appended.base_offset)));
         }
         if durable {
             guarantee.logs.entry(log).or_default().all_durable();
@@ -141,18 +141,18 @@ impl Embedded {
     }
 
     fn trim(
-        running: &Running,
+        running: &RunningEngine,
         guarantee: &mut Guarantee,
         log: LogId,
         to: impl Fn(&LogGuarantee) -> Offset,
-        tell: Tell<'_>,
+        tell: GuaranteeSink<'_>,
     ) -> Result<()> {
-        let shared = running.logs.get(&log).ok_or_else(|| Broken(format!("log {log} is not open")))?;
+        let shared = running.logs.get(&log).ok_or_else(|| Breach(format!("log {log} is not open")))?;
         let of_log = guarantee.logs.entry(log).or_default();
         let to = to(of_log);
         of_log.ask_start(to);
         tell(guarantee.clone());
-        shared.trim(to).map_err(Broken::by(&format!("trim log {log} to {to}")))?;
+        shared.trim(to).map_err(Breach::by(&format!("trim log {log} to {to}")))?;
 
         let of_log = guarantee.logs.entry(log).or_default();
         // The engine syncs all data before it deletes a segment.
@@ -164,10 +164,10 @@ impl Embedded {
 
     fn step(
         &self,
-        running: &mut Running,
+        running: &mut RunningEngine,
         guarantee: &mut Guarantee,
         step: Step,
-        tell: Tell<'_>,
+        tell: GuaranteeSink<'_>,
     ) -> Result<()> {
         match step {
             Step::Open(log) => {
@@ -183,8 +183,8 @@ impl Embedded {
             }
             Step::Idle(log) => {
                 let shared =
-                    running.logs.get(&log).ok_or_else(|| Broken(format!("log {log} is not open")))?;
-                shared.idle().map_err(Broken::by(&format!("idle of log {log}")))?;
+                    running.logs.get(&log).ok_or_else(|| Breach(format!("log {log} is not open")))?;
+                shared.idle().map_err(Breach::by(&format!("idle of log {log}")))?;
                 guarantee.logs.entry(log).or_default().all_durable();
                 tell(guarantee.clone());
                 Ok(())
@@ -195,7 +195,7 @@ impl Embedded {
                 guarantee.leaving.extend(guarantee.logs.remove_entry(&log));
                 tell(guarantee.clone());
                 running.logs.remove(&log);
-                running.engine.remove_log(log).map_err(Broken::by(&format!("remove log {log}")))?;
+                running.engine.remove_log(log).map_err(Breach::by(&format!("remove log {log}")))?;
                 guarantee.leaving.remove(&log);
                 guarantee.removed.insert(log);
                 tell(guarantee.clone());
@@ -206,15 +206,15 @@ impl Embedded {
     }
 }
 
-impl Scenario for Embedded {
+impl Scenario for EmbeddedWorkload {
     type Guarantee = Guarantee;
-    type Held = Running;
+    type Process = RunningEngine;
 
     fn name(&self) -> &'static str {
         self.name
     }
 
-    fn work(&self, storage: &Arc<dyn Storage>, tell: Tell<'_>) -> Result<()> {
+    fn work(&self, storage: &Arc<dyn Storage>, tell: GuaranteeSink<'_>) -> Result<()> {
         let mut guarantee = Guarantee::default();
         let mut running = self.start(storage)?;
         for step in self.steps {
@@ -230,9 +230,9 @@ impl Scenario for Embedded {
         Ok(())
     }
 
-    fn open(&self, storage: &Arc<dyn Storage>, guarantee: &Guarantee) -> Result<(Running, Guarantee)> {
+    fn open(&self, storage: &Arc<dyn Storage>, guarantee: &Guarantee) -> Result<(RunningEngine, Guarantee)> {
         let mut running = self.start(storage)?;
-        let there = running.engine.logs_on_disk().map_err(Broken::by("list the logs"))?;
+        let there = running.engine.logs_on_disk().map_err(Breach::by("list the logs"))?;
         let (back, gone): (Vec<_>, Vec<_>) =
             guarantee.leaving.iter().partition(|(log, _)| there.contains(log));
         let mut shown =
@@ -249,13 +249,18 @@ impl Scenario for Embedded {
         Ok((running, shown))
     }
 
-    fn continue_work(&self, held: &mut Running, guarantee: &Guarantee, tell: Tell<'_>) -> Result<Guarantee> {
+    fn continue_work(
+        &self,
+        held: &mut RunningEngine,
+        guarantee: &Guarantee,
+        tell: GuaranteeSink<'_>,
+    ) -> Result<Guarantee> {
         let mut guarantee = guarantee.clone();
         for log in guarantee.logs.keys().copied().collect::<Vec<_>>() {
             Self::append(held, &mut guarantee, log, 1, 40, false, tell)?;
             Self::append(held, &mut guarantee, log, 2, 700, true, tell)?;
             let reader = held.logs.get(&log).map(BatchLog::reader);
-            let reader = reader.ok_or_else(|| Broken(format!("log {log} is not open")))?;
+            let reader = reader.ok_or_else(|| Breach(format!("log {log} is not open")))?;
             if let Some(of_log) = guarantee.logs.get(&log) {
                 of_log.check(&reader)?;
             }

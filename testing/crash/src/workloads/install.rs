@@ -5,17 +5,17 @@
 use std::sync::Arc;
 
 use raft::eraftpb::HardState;
-use tidelog_consensus::core::{FetchSnapshot, InstallSnapshot};
+use tidelog_consensus::core::{SnapshotFetch, SnapshotInstallation};
 use tidelog_consensus::raft_log::{GroupWrite, InstallChange, InstallMark, RaftLog};
-use tidelog_consensus::snapshot::{Ended, Exports, Fetcher, Next, build_manifest, install};
+use tidelog_consensus::snapshot::{Exports, FetchStep, Fetcher, TransferEnd, build_manifest, install};
 use tidelog_consensus::transport::BulkSource;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{ClusterId, NodeId, RaftIndex};
 
-use super::node::{GROUP, Guarantee, Node, Running, term};
+use super::node::{GROUP, Guarantee, Node, RunningNode, term};
 use crate::raft_files::RecordedLog;
-use crate::scenario::{Broken, Result, Scenario, data, formatted};
+use crate::scenario::{Breach, Result, Scenario, data, formatted};
 
 const CLUSTER: ClusterId = ClusterId(1);
 /// Bytes that arrive in one step.
@@ -26,12 +26,12 @@ const STEPS_MAX: usize = 1_000;
 /// Fetches the snapshot of another node at entry `to` into the staging directory, and marks it in
 /// the raft log.
 pub(super) fn fetch_and_mark(
-    running: &Running,
+    running: &RunningNode,
     storage: &Arc<dyn Storage>,
     guarantee: &mut Guarantee,
     to: u64,
     tell: &dyn Fn(Guarantee),
-) -> Result<InstallSnapshot> {
+) -> Result<SnapshotInstallation> {
     // The disk of the other node is not recorded.
     let disk = formatted()?;
     let (mut source, mut theirs) = Node { name: "source", rounds: 0, installs: None, writes_once: false }
@@ -40,12 +40,12 @@ pub(super) fn fetch_and_mark(
 
     let checkpoint = source.checkpoint(&mut theirs, &|_| ())?;
     let manifest = build_manifest(disk.storage().as_ref(), data(), CLUSTER, &checkpoint, &[])
-        .map_err(Broken::by("create a manifest"))?;
+        .map_err(Breach::by("create a manifest"))?;
     let exports = Exports::new(disk.storage(), data());
     let offered = exports
         .offer(manifest, Arc::new(()))
-        .ok_or_else(|| Broken("a snapshot exceeds the limits of its metadata".to_owned()))?;
-    let offer = FetchSnapshot {
+        .ok_or_else(|| Breach("a snapshot exceeds the limits of its metadata".to_owned()))?;
+    let offer = SnapshotFetch {
         group: GROUP,
         from: NodeId(1),
         snapshot: offered.snapshot,
@@ -54,8 +54,8 @@ pub(super) fn fetch_and_mark(
     };
 
     let mut fetcher =
-        Fetcher::new(Arc::clone(storage), data(), CLUSTER, offer).map_err(Broken::by("begin a fetch"))?;
-    if let Some(own) = running.engine.load_checkpoint(GROUP).map_err(Broken::by("load a checkpoint"))? {
+        Fetcher::new(Arc::clone(storage), data(), CLUSTER, offer).map_err(Breach::by("begin a fetch"))?;
+    if let Some(own) = running.engine.load_checkpoint(GROUP).map_err(Breach::by("load a checkpoint"))? {
         fetcher.continue_from(own.newest);
     }
 
@@ -71,10 +71,10 @@ pub(super) fn fetch_and_mark(
 
     guarantee.installing(to);
     tell(*guarantee);
-    running.raft.log.write(&[set], true).map_err(Broken::by("write the install mark"))?;
+    running.raft.log.write(&[set], true).map_err(Breach::by("write the install mark"))?;
     guarantee.marked(to);
     tell(*guarantee);
-    Ok(InstallSnapshot { group: GROUP, mark, hard_state })
+    Ok(SnapshotInstallation { group: GROUP, mark, hard_state })
 }
 
 fn fetch(
@@ -84,30 +84,30 @@ fn fetch(
     let mut fetcher = fetcher;
     const FETCH: &str = "fetch a snapshot";
     for _ in 0..STEPS_MAX {
-        match fetcher.next_step().map_err(Broken::by(FETCH))? {
-            Next::Staged(staged) => return Ok(staged.reused),
-            Next::Ask { request, position, .. } => {
-                let mut object = exports.open(NodeId(0), request).map_err(Broken::by(FETCH))?;
+        match fetcher.next_step().map_err(Breach::by(FETCH))? {
+            FetchStep::Staged(staged) => return Ok(staged.reused),
+            FetchStep::Ask { request, position, .. } => {
+                let mut object = exports.open(NodeId(0), request).map_err(Breach::by(FETCH))?;
                 let mut at = position;
                 while at < object.total() {
-                    let bytes = object.read(at, ARRIVES).map_err(Broken::by(FETCH))?;
-                    fetcher.arrived(&bytes).map_err(Broken::by(FETCH))?;
+                    let bytes = object.read(at, ARRIVES).map_err(Breach::by(FETCH))?;
+                    fetcher.arrived(&bytes).map_err(Breach::by(FETCH))?;
                     at = at.saturating_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
                 }
-                fetcher.ended(Ended::Complete).map_err(Broken::by(FETCH))?;
+                fetcher.ended(TransferEnd::Complete).map_err(Breach::by(FETCH))?;
             }
         }
     }
-    Err(Broken("the fetch of a snapshot does not complete".to_owned()))
+    Err(Breach("the fetch of a snapshot does not complete".to_owned()))
 }
 
 /// Switches to the staged snapshot, or completes an interrupted switch. Removes logs that the
 /// snapshot does not contain.
-pub(super) fn switch(engine: &Arc<Engine>, raft: &RecordedLog, switch: &InstallSnapshot) -> Result<()> {
-    let checkpoint = install(engine, raft.log.as_ref(), switch).map_err(Broken::by("install a snapshot"))?;
-    for log in engine.logs_on_disk().map_err(Broken::by("list the logs"))? {
+pub(super) fn switch(engine: &Arc<Engine>, raft: &RecordedLog, switch: &SnapshotInstallation) -> Result<()> {
+    let checkpoint = install(engine, raft.log.as_ref(), switch).map_err(Breach::by("install a snapshot"))?;
+    for log in engine.logs_on_disk().map_err(Breach::by("list the logs"))? {
         if !checkpoint.logs.iter().any(|named| named.log == log) {
-            engine.remove_log(log).map_err(Broken::by(&format!("remove log {log}")))?;
+            engine.remove_log(log).map_err(Breach::by(&format!("remove log {log}")))?;
         }
     }
     Ok(())

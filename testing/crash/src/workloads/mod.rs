@@ -13,11 +13,11 @@ mod transactions;
 use tidelog_consensus::raft_log::EngineLogOptions;
 
 use crate::recorder::SkippedSyncs;
-use crate::replay::{Replayed, State};
+use crate::replay::{ReplayReport, State};
 use crate::run::{Outcome, Plan, run};
 use crate::scenario::{Result, Scenario};
-use archive::{Archived, Step as S};
-use embedded::{Embedded, Step, log};
+use archive::{ArchiveWorkload, Step as S};
+use embedded::{EmbeddedWorkload, Step, log};
 use node::Node;
 use raft::{Raft, Step as R};
 use transactions::{BUFFERS, BUNDLES, SPLIT, TRANSACTIONS};
@@ -52,7 +52,7 @@ const B: tidelog_wire::ids::LogId = log(7, 1);
 const A_AGAIN: tidelog_wire::ids::LogId = log(9, 0);
 
 /// The first batches of a log. There are few enough states to check all of them.
-const FIRST: Embedded = Embedded::small(
+const FIRST: EmbeddedWorkload = EmbeddedWorkload::small(
     "first",
     &[
         Step::Open(A),
@@ -67,9 +67,9 @@ const FIRST: Embedded = Embedded::small(
 );
 
 /// Batches from one byte to more than the preallocated space.
-const SIZES: Embedded = Embedded {
+const SIZES: EmbeddedWorkload = EmbeddedWorkload {
     segment_bytes: 4 << 20,
-    ..Embedded::small(
+    ..EmbeddedWorkload::small(
         "sizes",
         &[
             Step::Open(A),
@@ -87,7 +87,7 @@ const SIZES: Embedded = Embedded {
 };
 
 /// Two logs with many small segments: sealed, marked, trimmed, purged and restarted.
-const ROLLS: Embedded = Embedded::small(
+const ROLLS: EmbeddedWorkload = EmbeddedWorkload::small(
     "rolls",
     &[
         Step::Open(A),
@@ -117,7 +117,7 @@ const ROLLS: Embedded = Embedded::small(
 );
 
 /// A log is removed, and the next generation of the same name starts while old files remain.
-const GENERATIONS: Embedded = Embedded::small(
+const GENERATIONS: EmbeddedWorkload = EmbeddedWorkload::small(
     "generations",
     &[
         Step::Open(A),
@@ -221,7 +221,7 @@ const NODE_ONCE: Node = Node { name: "node-once", rounds: 11, writes_once: true,
 const INSTALL: Node = Node { name: "install", rounds: 7, installs: Some((5, 30)), ..NODE };
 
 /// Nodes upload segments and checkpoints to a directory, and remove a segment.
-const ARCHIVE: Archived = Archived {
+const ARCHIVE: ArchiveWorkload = ArchiveWorkload {
     name: "archive",
     steps: &[
         S::Upload(0),
@@ -245,7 +245,7 @@ trait Task {
 
 fn named<T: Task>(name: &str, task: &T, defect: bool) -> Option<T::Output> {
     if let Some(embedded) = [FIRST, SIZES, ROLLS, GENERATIONS].into_iter().find(|known| known.name == name) {
-        return Some(task.with(&Embedded { skips_recovered_sync: defect, ..embedded }));
+        return Some(task.with(&EmbeddedWorkload { skips_recovered_sync: defect, ..embedded }));
     }
     if let Some(raft) = [RAFT, RECYCLED, SHRINK].into_iter().find(|known| known.name == name) {
         return Some(task.with(&raft));
@@ -261,12 +261,12 @@ fn named<T: Task>(name: &str, task: &T, defect: bool) -> Option<T::Output> {
     [NODE, NODE_ONCE, INSTALL].into_iter().find(|known| known.name == name).map(|node| task.with(&node))
 }
 
-struct RunIt<'a> {
+struct RunTask<'a> {
     plan: &'a Plan,
     done: &'a (dyn Fn(usize, usize) + Sync),
 }
 
-impl Task for RunIt<'_> {
+impl Task for RunTask<'_> {
     type Output = Result<Outcome>;
 
     fn with<S: Scenario>(&self, scenario: &S) -> Self::Output {
@@ -276,13 +276,13 @@ impl Task for RunIt<'_> {
     }
 }
 
-struct ReplayIt<'a> {
+struct ReplayTask<'a> {
     state: &'a State,
     skipped_syncs: SkippedSyncs,
 }
 
-impl Task for ReplayIt<'_> {
-    type Output = Result<Replayed>;
+impl Task for ReplayTask<'_> {
+    type Output = Result<ReplayReport>;
 
     fn with<S: Scenario>(&self, scenario: &S) -> Self::Output {
         self.state.replay(scenario, self.skipped_syncs)
@@ -297,10 +297,14 @@ pub(crate) fn run_named(
     defect: bool,
     done: &(dyn Fn(usize, usize) + Sync),
 ) -> Option<Result<Outcome>> {
-    named(name, &RunIt { plan, done }, defect)
+    named(name, &RunTask { plan, done }, defect)
 }
 
 /// Rebuilds a state; see [`State::replay`]. Returns `None` if the workload does not exist.
-pub(crate) fn replay(state: &State, skipped_syncs: SkippedSyncs, defect: bool) -> Option<Result<Replayed>> {
-    named(&state.workload, &ReplayIt { state, skipped_syncs }, defect)
+pub(crate) fn replay(
+    state: &State,
+    skipped_syncs: SkippedSyncs,
+    defect: bool,
+) -> Option<Result<ReplayReport>> {
+    named(&state.workload, &ReplayTask { state, skipped_syncs }, defect)
 }

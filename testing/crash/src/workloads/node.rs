@@ -1,4 +1,4 @@
-//! Raft log, segments and checkpoints of one group together, as in a node without a network.
+//! Raft log, segments and checkpoints of one raft group together, as in a node without a network.
 //!
 //! The workload writes entries to the raft log in synced batches and applies them to the segments.
 //! Only checkpoints sync the segments. After a checkpoint, the raft log can be compacted up to the
@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 use ::raft::eraftpb::{Entry, HardState};
 use bytes::Bytes;
-use tidelog_consensus::core::InstallSnapshot;
-use tidelog_consensus::raft_log::{GroupWrite, RaftLog, Resolved, Span, WrittenAhead, store_batches};
+use tidelog_consensus::core::SnapshotInstallation;
+use tidelog_consensus::raft_log::{GroupWrite, RaftLog, ResolvingLog, Span, UnsyncedFrames, store_batches};
 use tidelog_consensus::votes::{Vote, Votes};
 use tidelog_engine::directory::Options;
 use tidelog_engine::log::{AppendStamp, LogWriter};
@@ -35,7 +35,7 @@ use super::embedded::{is_steady, log};
 use super::records::{LogGuarantee, batch};
 use super::{install, raft};
 use crate::raft_files::{self, RecordedLog};
-use crate::scenario::{Broken, Result, Scenario, data, holds};
+use crate::scenario::{Breach, Result, Scenario, data, holds};
 
 pub(super) const GROUP: GroupId = GroupId(1);
 const CONFIG: LogConfig = LogConfig { segment_bytes: LogConfig::SEGMENT_BYTES_MIN, epoch_base: 0 };
@@ -139,7 +139,7 @@ pub(super) struct Node {
 }
 
 /// Reports a new guarantee.
-type Tell<'a> = &'a dyn Fn(Guarantee);
+type GuaranteeSink<'a> = &'a dyn Fn(Guarantee);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Guarantee {
@@ -168,7 +168,7 @@ impl Guarantee {
     }
 }
 
-pub(super) struct Running {
+pub(super) struct RunningNode {
     // Must be closed before the engine.
     writers: BTreeMap<LogId, LogWriter>,
     pub(super) engine: Arc<Engine>,
@@ -181,7 +181,7 @@ pub(super) struct Running {
     written_once_bytes: Option<u64>,
 }
 
-impl Running {
+impl RunningNode {
     const fn config(&self) -> LogConfig {
         if self.written_once_bytes.is_some() { CONFIG_ONCE } else { CONFIG }
     }
@@ -190,7 +190,7 @@ impl Running {
     fn open_logs(&mut self, newest: Option<&Checkpoint>) -> Result<()> {
         for log in newest.iter().flat_map(|newest| &newest.logs) {
             let opened = self.engine.open_log(log.log, log.config, Some(&log.state));
-            let (writer, _) = opened.map_err(Broken::by(&format!("open log {}", log.log)))?;
+            let (writer, _) = opened.map_err(Breach::by(&format!("open log {}", log.log)))?;
             self.writers.insert(log.log, writer);
         }
         Ok(())
@@ -199,7 +199,7 @@ impl Running {
     /// Reopens the node at its newest checkpoint.
     fn reopened(self) -> Result<Self> {
         let mut running = self;
-        let loaded = running.engine.load_checkpoint(GROUP).map_err(Broken::by("load the checkpoint"))?;
+        let loaded = running.engine.load_checkpoint(GROUP).map_err(Breach::by("load the checkpoint"))?;
         let newest = loaded.map(|loaded| loaded.newest);
         running.open_logs(newest.as_ref())?;
         running.applied = newest.map_or(0, |newest| newest.applied.index.get());
@@ -212,7 +212,7 @@ impl Running {
         if index.is_multiple_of(TERM_ENTRIES) {
             let epoch = LeaderEpoch(i32::try_from(term(index).get()).unwrap_or(0));
             for writer in self.writers.values_mut() {
-                writer.begin_epoch(epoch).map_err(Broken::by(&failed("begin the term")))?;
+                writer.begin_epoch(epoch).map_err(Breach::by(&failed("begin the term")))?;
             }
         }
 
@@ -221,20 +221,20 @@ impl Running {
                 let (writer, _) = self
                     .engine
                     .open_log(log, self.config(), None)
-                    .map_err(Broken::by(&failed("open the log")))?;
+                    .map_err(Breach::by(&failed("open the log")))?;
                 self.writers.insert(log, writer);
             }
             Command::Append(log, batch, stamp) => {
                 let writer = self.writer(log)?;
-                writer.append(&batch, stamp).map_err(Broken::by(&failed("append")))?;
+                writer.append(&batch, stamp).map_err(Breach::by(&failed("append")))?;
             }
             Command::Trim(log) => {
                 let to = logs_at(index)?.get(&log).map(LogGuarantee::start).unwrap_or_default();
-                self.writer(log)?.set_log_start(to).map_err(Broken::by(&failed("trim")))?;
+                self.writer(log)?.set_log_start(to).map_err(Breach::by(&failed("trim")))?;
             }
             Command::Close(log) => {
                 self.writers.remove(&log);
-                self.engine.remove_log(log).map_err(Broken::by(&failed("remove the log")))?;
+                self.engine.remove_log(log).map_err(Breach::by(&failed("remove the log")))?;
             }
         }
 
@@ -243,12 +243,12 @@ impl Running {
     }
 
     fn writer(&mut self, log: LogId) -> Result<&mut LogWriter> {
-        self.writers.get_mut(&log).ok_or_else(|| Broken(format!("log {log} is not open")))
+        self.writers.get_mut(&log).ok_or_else(|| Breach(format!("log {log} is not open")))
     }
 
     /// Writes ahead the appends to each log, up to the first other command for it.
-    fn write_ahead(&mut self, commands: &[Command]) -> Result<WrittenAhead> {
-        let mut written = WrittenAhead::default();
+    fn write_ahead(&mut self, commands: &[Command]) -> Result<UnsyncedFrames> {
+        let mut written = UnsyncedFrames::default();
         let mut changed = BTreeSet::new();
         let mut batches: BTreeMap<LogId, Vec<(&Batch, AppendStamp)>> = BTreeMap::new();
         for command in commands {
@@ -267,7 +267,7 @@ impl Running {
             let writer = self.writer(log)?;
             // The frame of a replaced entry stays until apply cuts it.
             if writer.ahead().is_empty() {
-                writer.write_ahead(&batches).map_err(Broken::by("write frames ahead"))?;
+                writer.write_ahead(&batches).map_err(Breach::by("write frames ahead"))?;
                 written.add(GROUP, writer);
             }
         }
@@ -281,28 +281,33 @@ impl Running {
         let mut writes = [GroupWrite { entries, hard_state: Some(hard_state), ..GroupWrite::new(GROUP) }];
         if let Some(before) = self.written_once_bytes {
             let written = self.write_ahead(commands)?;
-            let bytes = written.refer(&self.engine, &mut writes).map_err(Broken::by("refer to frames"))?;
+            let bytes = written.refer(&self.engine, &mut writes).map_err(Breach::by("refer to frames"))?;
             self.written_once_bytes = Some(before.saturating_add(bytes));
         }
-        self.raft.log.write(&writes, true).map_err(Broken::by("write the raft log"))
+        self.raft.log.write(&writes, true).map_err(Breach::by("write the raft log"))
     }
 
     /// The raft log with whole entries for its references.
-    fn resolved(&self) -> Resolved {
+    fn resolved(&self) -> ResolvingLog {
         let stored = Arc::clone(&self.raft.log);
-        Resolved::new(stored, Arc::clone(self.engine.storage()), data())
+        ResolvingLog::new(stored, Arc::clone(self.engine.storage()), data())
     }
 
     /// Replaces the references above the checkpoint by whole entries, as a node does before it opens its logs.
     fn store_batches(&self) -> Result<()> {
         let log = self.resolved();
-        let held = log.load(GROUP).map_err(Broken::by("load the raft log"))?;
+        let held = log.load(GROUP).map_err(Breach::by("load the raft log"))?;
         let stored = store_batches(&self.engine, &log, GROUP, &held, RaftIndex(self.applied));
-        holds(stored.map_err(Broken::by("store batches"))?, || "no space for the batches".to_owned())
+        holds(stored.map_err(Breach::by("store batches"))?, || "no space for the batches".to_owned())
     }
 
     /// Writes the next `count` entries with one sync, and applies them.
-    pub(super) fn entries(&mut self, guarantee: &mut Guarantee, count: u64, tell: Tell<'_>) -> Result<()> {
+    pub(super) fn entries(
+        &mut self,
+        guarantee: &mut Guarantee,
+        count: u64,
+        tell: GuaranteeSink<'_>,
+    ) -> Result<()> {
         let first = self.applied.saturating_add(1);
         let last = self.applied.saturating_add(count);
         guarantee.asked = guarantee.asked.max(last);
@@ -317,19 +322,23 @@ impl Running {
         (first..=last).try_for_each(|index| self.apply(index))
     }
 
-    fn vote(&mut self, guarantee: &mut Guarantee, tell: Tell<'_>) -> Result<()> {
+    fn vote(&mut self, guarantee: &mut Guarantee, tell: GuaranteeSink<'_>) -> Result<()> {
         let now = term(self.applied);
         guarantee.vote_asked = now.get();
         tell(*guarantee);
         let vote = Vote { group: GROUP, replica: ReplicaId(1), term: now, vote: Some(ReplicaId(1)) };
-        self.votes.record(&[vote]).map_err(Broken::by("record a vote"))?;
+        self.votes.record(&[vote]).map_err(Breach::by("record a vote"))?;
         guarantee.vote = now.get();
         tell(*guarantee);
         Ok(())
     }
 
     /// Writes a checkpoint of all applied entries, and deletes data that no kept checkpoint needs.
-    pub(super) fn checkpoint(&mut self, guarantee: &mut Guarantee, tell: Tell<'_>) -> Result<Checkpoint> {
+    pub(super) fn checkpoint(
+        &mut self,
+        guarantee: &mut Guarantee,
+        tell: GuaranteeSink<'_>,
+    ) -> Result<Checkpoint> {
         let applied = EntryId { index: RaftIndex(self.applied), term: term(self.applied) };
         let logs = self.writers.iter().map(|(log, writer)| LogCheckpoint {
             log: *log,
@@ -337,7 +346,7 @@ impl Running {
             state: writer.state(),
             producers: ProducerTable::new(),
             damage: writer.damage(),
-            compacted: tidelog_engine::log::compaction::Compacted::default(),
+            compacted: tidelog_engine::log::compaction::CompactionProgress::default(),
             closed: false,
         });
 
@@ -352,10 +361,10 @@ impl Running {
         };
 
         for writer in self.writers.values() {
-            writer.sync_target().run().map_err(Broken::by("sync the segments"))?;
+            writer.sync_target().run().map_err(Breach::by("sync the segments"))?;
         }
 
-        self.engine.write_checkpoint(&checkpoint).map_err(Broken::by("write the checkpoint"))?;
+        self.engine.write_checkpoint(&checkpoint).map_err(Breach::by("write the checkpoint"))?;
         guarantee.checkpoint = self.applied;
         tell(*guarantee);
         self.checkpoints.push(self.applied);
@@ -363,8 +372,8 @@ impl Running {
         let older = self.checkpoints.len().checked_sub(2).and_then(|at| self.checkpoints.get(at));
         if let Some(older) = older {
             let first_kept = RaftIndex(older.saturating_add(1));
-            self.raft.log.compact(GROUP, first_kept).map_err(Broken::by("compact the raft log"))?;
-            self.raft.log.purge().map(drop).map_err(Broken::by("purge the raft log"))?;
+            self.raft.log.compact(GROUP, first_kept).map_err(Breach::by("compact the raft log"))?;
+            self.raft.log.purge().map(drop).map_err(Breach::by("purge the raft log"))?;
         }
         Ok(checkpoint)
     }
@@ -381,7 +390,7 @@ impl Running {
         match self.engine.storage().list(&dir) {
             Ok(files) => holds(files.is_empty(), || format!("files of removed log {A} are left: {files:?}")),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(Broken(format!("list what is left of log {A}: {error}"))),
+            Err(error) => Err(Breach(format!("list what is left of log {A}: {error}"))),
         }
     }
 
@@ -389,7 +398,7 @@ impl Running {
     /// of the raft log.
     fn check_raft(&self, guarantee: &Guarantee, older: Option<u64>) -> Result<u64> {
         let log = self.resolved();
-        let held = log.load(GROUP).map_err(Broken::by("load the raft log"))?;
+        let held = log.load(GROUP).map_err(Breach::by("load the raft log"))?;
         let Some(Span { first, last }) = held.span else {
             // Only the switch to a snapshot removes all entries.
             holds(self.applied == guarantee.installed && guarantee.durable <= self.applied, || {
@@ -410,7 +419,7 @@ impl Running {
 
         let end = RaftIndex(last.get().saturating_add(1));
         let mut entries =
-            log.entries(GROUP, first, end, u64::MAX).map_err(Broken::by("read the raft log"))?;
+            log.entries(GROUP, first, end, u64::MAX).map_err(Breach::by("read the raft log"))?;
         let is_replaced =
             last.get().is_multiple_of(TERM_ENTRIES) && entries.last() == Some(&replaced(last.get())?.0);
         if is_replaced {
@@ -434,13 +443,13 @@ impl Running {
 
 impl Scenario for Node {
     type Guarantee = Guarantee;
-    type Held = Running;
+    type Process = RunningNode;
 
     fn name(&self) -> &'static str {
         self.name
     }
 
-    fn work(&self, storage: &Arc<dyn Storage>, tell: Tell<'_>) -> Result<()> {
+    fn work(&self, storage: &Arc<dyn Storage>, tell: GuaranteeSink<'_>) -> Result<()> {
         let mut guarantee = Guarantee::default();
         let (mut running, _) = self.open(storage, &guarantee)?;
         for round in 1..=self.rounds {
@@ -472,20 +481,20 @@ impl Scenario for Node {
         Ok(())
     }
 
-    fn open(&self, storage: &Arc<dyn Storage>, guarantee: &Guarantee) -> Result<(Running, Guarantee)> {
+    fn open(&self, storage: &Arc<dyn Storage>, guarantee: &Guarantee) -> Result<(RunningNode, Guarantee)> {
         // With one thread, the syncs of several logs have the same order in every run.
         let options = Options { reserve_bytes: 0, open_threads: 1, ..Options::new(TimestampMs(1)) };
         let engine =
-            Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
-        let (votes, found) = Votes::open(storage.as_ref(), data()).map_err(Broken::by("open the votes"))?;
+            Engine::open(Arc::clone(storage), data(), options).map_err(Breach::by("open the engine"))?;
+        let (votes, found) = Votes::open(storage.as_ref(), data()).map_err(Breach::by("open the votes"))?;
         let raft = raft_files::open(storage, raft::dir(), raft::OPTIONS)?;
-        let held = raft.log.load(GROUP).map_err(Broken::by("load the raft log"))?;
+        let held = raft.log.load(GROUP).map_err(Breach::by("load the raft log"))?;
         if let Some(mark) = held.install {
-            let marked = InstallSnapshot { group: GROUP, mark, hard_state: held.hard_state };
+            let marked = SnapshotInstallation { group: GROUP, mark, hard_state: held.hard_state };
             install::switch(&engine, &raft, &marked)?;
         }
 
-        let loaded = engine.load_checkpoint(GROUP).map_err(Broken::by("load the checkpoint"))?;
+        let loaded = engine.load_checkpoint(GROUP).map_err(Breach::by("load the checkpoint"))?;
         let (newest, older) = loaded.map_or((None, None), |loaded| (Some(loaded.newest), loaded.older));
         let applied = newest.as_ref().map_or(0, |newest| newest.applied.index.get());
         let older = older.map(|entry| entry.index.get());
@@ -496,14 +505,15 @@ impl Scenario for Node {
         let checkpoints = older.into_iter().chain([applied]).filter(|index| *index > 0).collect();
         let writers = BTreeMap::new();
         let written_once_bytes = self.writes_once.then_some(0);
-        let mut running = Running { writers, engine, raft, votes, applied, checkpoints, written_once_bytes };
+        let mut running =
+            RunningNode { writers, engine, raft, votes, applied, checkpoints, written_once_bytes };
         let last = running.check_raft(guarantee, older)?;
         let vote = found.votes.get(&GROUP).map_or(0, |vote| vote.term.get());
         holds(found.damage.is_empty() && vote >= guarantee.vote && vote <= guarantee.vote_asked, || {
             format!("a vote in term {vote}, damage {:?}, after {guarantee:?}", found.damage)
         })?;
 
-        let known = running.raft.log.load(GROUP).map_err(Broken::by("load the raft log"))?.hard_state.term;
+        let known = running.raft.log.load(GROUP).map_err(Breach::by("load the raft log"))?.hard_state.term;
         holds(vote <= known, || format!("a vote in term {vote}; the raft log knows term {known} only"))?;
         running.store_batches()?;
         running.open_logs(newest.as_ref())?;
@@ -523,7 +533,12 @@ impl Scenario for Node {
         Ok((running, shown))
     }
 
-    fn continue_work(&self, held: &mut Running, guarantee: &Guarantee, tell: Tell<'_>) -> Result<Guarantee> {
+    fn continue_work(
+        &self,
+        held: &mut RunningNode,
+        guarantee: &Guarantee,
+        tell: GuaranteeSink<'_>,
+    ) -> Result<Guarantee> {
         let mut guarantee = *guarantee;
         held.entries(&mut guarantee, 2, tell)?;
         held.checkpoint(&mut guarantee, tell).map(drop)?;

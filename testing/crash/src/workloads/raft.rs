@@ -1,4 +1,4 @@
-//! The raft log of a server on raft-engine: synced and unsynced batches for several groups,
+//! The raft log of a server on raft-engine: synced and unsynced batches for several raft groups,
 //! replaced suffixes, compaction, deleted and reused files, a cleared group, a full disk, and shrinks.
 //!
 //! Every write is one atomic batch, and the writes are ordered. So after a crash, the raft log must
@@ -17,7 +17,7 @@ use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 
 use crate::raft_files::{self, RecordedLog};
-use crate::scenario::{Broken, Result, Scenario, holds};
+use crate::scenario::{Breach, Result, Scenario, holds};
 
 const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(1), GroupId(2)];
 
@@ -71,16 +71,16 @@ pub(super) struct Raft {
 
 /// Content of the raft log for one group.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Held {
+struct GroupContents {
     entries: Vec<Entry>,
     hard_state: HardState,
     install: Option<InstallMark>,
 }
 
-type Model = BTreeMap<GroupId, Held>;
+type Model = BTreeMap<GroupId, GroupContents>;
 
 /// Reports a new guarantee.
-type Tell<'a> = &'a dyn Fn(Guarantee);
+type GuaranteeSink<'a> = &'a dyn Fn(Guarantee);
 
 /// The possible contents of the raft log: the state after each write.
 #[derive(Clone, Debug)]
@@ -121,7 +121,7 @@ fn entry(group: GroupId, index: u64, term: u64, bytes: usize) -> Entry {
 fn apply(model: &mut Model, write: &GroupWrite) {
     let held = model.entry(write.group).or_default();
     if write.clear {
-        *held = Held::default();
+        *held = GroupContents::default();
     }
     if let Some(first) = write.entries.first() {
         held.entries.retain(|entry| entry.index < first.index);
@@ -160,7 +160,7 @@ fn write(
     guarantee: &mut Guarantee,
     writes: &[GroupWrite],
     sync: bool,
-    tell: Tell<'_>,
+    tell: GuaranteeSink<'_>,
 ) -> Result<()> {
     let mut model = guarantee.last();
     for write in writes {
@@ -169,7 +169,7 @@ fn write(
 
     guarantee.asked(model);
     tell(guarantee.clone());
-    log.write(writes, sync).map_err(Broken::by("write the raft log"))?;
+    log.write(writes, sync).map_err(Breach::by("write the raft log"))?;
     if sync {
         guarantee.durable();
         tell(guarantee.clone());
@@ -177,7 +177,7 @@ fn write(
     Ok(())
 }
 
-fn step(log: &dyn RaftLog, guarantee: &mut Guarantee, step: Step, tell: Tell<'_>) -> Result<()> {
+fn step(log: &dyn RaftLog, guarantee: &mut Guarantee, step: Step, tell: GuaranteeSink<'_>) -> Result<()> {
     let model = guarantee.last();
     match step {
         Step::Write { group: number, entries, bytes, sync } => {
@@ -200,7 +200,7 @@ fn step(log: &dyn RaftLog, guarantee: &mut Guarantee, step: Step, tell: Tell<'_>
         }
         Step::Compact { group: number, left } => {
             // A compaction follows a checkpoint.
-            log.confirm_entries().map_err(Broken::by("write a summary"))?;
+            log.confirm_entries().map_err(Breach::by("write a summary"))?;
             guarantee.durable();
 
             let group = group(number);
@@ -211,17 +211,17 @@ fn step(log: &dyn RaftLog, guarantee: &mut Guarantee, step: Step, tell: Tell<'_>
             held.entries.retain(|entry| entry.index >= first_kept);
             guarantee.asked(model);
             tell(guarantee.clone());
-            log.compact(group, RaftIndex(first_kept)).map_err(Broken::by("compact the raft log"))
+            log.compact(group, RaftIndex(first_kept)).map_err(Breach::by("compact the raft log"))
         }
         Step::Purge => {
-            log.purge().map_err(Broken::by("purge the raft log"))?;
+            log.purge().map_err(Breach::by("purge the raft log"))?;
             // The purge syncs all written data before it deletes a file.
             guarantee.durable();
             tell(guarantee.clone());
             Ok(())
         }
         Step::Shrink => {
-            log.shrink(u64::MAX).map_err(Broken::by("shrink the raft log"))?;
+            log.shrink(u64::MAX).map_err(Breach::by("shrink the raft log"))?;
             // A shrink that copies the entries also syncs them.
             guarantee.durable();
             tell(guarantee.clone());
@@ -246,18 +246,18 @@ fn refuse(running: &RecordedLog, write: GroupWrite) -> Result<()> {
     })
 }
 
-fn read(log: &dyn RaftLog, group: GroupId) -> Result<Held> {
+fn read(log: &dyn RaftLog, group: GroupId) -> Result<GroupContents> {
     let GroupLog { span, hard_state, install, .. } =
-        log.load(group).map_err(Broken::by(&format!("load group {group}")))?;
+        log.load(group).map_err(Breach::by(&format!("load group {group}")))?;
     let entries = match span {
         None => Vec::new(),
         Some(Span { first, last }) => {
             let end = RaftIndex(last.get().saturating_add(1));
             log.entries(group, first, end, u64::MAX)
-                .map_err(Broken::by(&format!("read the entries of group {group}")))?
+                .map_err(Breach::by(&format!("read the entries of group {group}")))?
         }
     };
-    Ok(Held { entries, hard_state, install })
+    Ok(GroupContents { entries, hard_state, install })
 }
 
 fn shown(model: &Model) -> String {
@@ -277,13 +277,13 @@ impl Raft {
 
 impl Scenario for Raft {
     type Guarantee = Guarantee;
-    type Held = RecordedLog;
+    type Process = RecordedLog;
 
     fn name(&self) -> &'static str {
         self.name
     }
 
-    fn work(&self, storage: &Arc<dyn Storage>, tell: Tell<'_>) -> Result<()> {
+    fn work(&self, storage: &Arc<dyn Storage>, tell: GuaranteeSink<'_>) -> Result<()> {
         let mut guarantee = Guarantee::default();
         let mut running = self.start(storage)?;
         for one in self.steps {
@@ -303,13 +303,14 @@ impl Scenario for Raft {
         let mut found = Model::new();
         for group in GROUPS {
             let held = read(running.log.as_ref(), group)?;
-            if held != Held::default() {
+            if held != GroupContents::default() {
                 found.insert(group, held);
             }
         }
 
-        let is_it =
-            |model: &Model| model.iter().filter(|(_, held)| **held != Held::default()).eq(found.iter());
+        let is_it = |model: &Model| {
+            model.iter().filter(|(_, held)| **held != GroupContents::default()).eq(found.iter())
+        };
         holds(guarantee.row.iter().any(|model| is_it(model)), || {
             let last = guarantee.row.last().map_or_else(String::new, |model| shown(model));
             let durable = guarantee.row.first().map_or_else(String::new, |model| shown(model));
@@ -326,7 +327,7 @@ impl Scenario for Raft {
         &self,
         held: &mut RecordedLog,
         guarantee: &Guarantee,
-        tell: Tell<'_>,
+        tell: GuaranteeSink<'_>,
     ) -> Result<Guarantee> {
         let mut guarantee = guarantee.clone();
         step(held.log.as_ref(), &mut guarantee, Step::All { bytes: 30, sync: false }, tell)?;

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidelog_engine::log::{LogReader, Visible};
+use tidelog_engine::log::{LogReader, Visibility};
 use tidelog_engine::segment::frame::chain_after;
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::{Chain, LeaderEpoch, Offset, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
-use crate::scenario::{Broken, Result, holds};
+use crate::scenario::{Breach, Result, holds};
 
 /// Builds a unique batch: every record contains `number`, and no two sectors are equal.
 ///
 /// # Errors
-/// [`Broken`] if the builder fails. Its limits should prevent that.
+/// [`Breach`] if the builder fails. Its limits should prevent that.
 pub(super) fn batch(number: u64, records: u32, value_bytes: usize) -> Result<Batch> {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     for record in 0..records {
@@ -29,16 +29,16 @@ pub(super) fn batch(number: u64, records: u32, value_bytes: usize) -> Result<Bat
 
         let time = TimestampMs(i64::try_from(number).unwrap_or(i64::MAX));
         match builder.push(time, None, Some(&value), &[]) {
-            Ok(Pushed::Taken) => {}
-            other => return Err(Broken(format!("batch {number} cannot be built: {other:?}"))),
+            Ok(PushOutcome::Taken) => {}
+            other => return Err(Breach(format!("batch {number} cannot be built: {other:?}"))),
         }
     }
-    builder.build(None).map_err(Broken::by("build a batch"))
+    builder.build(None).map_err(Breach::by("build a batch"))
 }
 
 /// A sent batch with its position in the log.
 #[derive(Clone, Debug)]
-struct Sent {
+struct SentBatch {
     base: Offset,
     end: Offset,
     bytes: Bytes,
@@ -47,7 +47,7 @@ struct Sent {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogGuarantee {
-    sent: Arc<Vec<Sent>>,
+    sent: Arc<Vec<SentBatch>>,
     /// All batches below this offset were acknowledged.
     durable: Offset,
     /// Acknowledged log start. The actual one is between this and `start_asked`.
@@ -61,7 +61,7 @@ impl LogGuarantee {
     pub(super) fn send(&mut self, batch: &Batch, epoch: LeaderEpoch) -> Offset {
         let (base, chain) =
             self.sent.last().map_or((Offset::ZERO, Chain::ZERO), |last| (last.end, last.chain));
-        let sent = Sent {
+        let sent = SentBatch {
             base,
             end: base.plus(u64::from(batch.count())),
             bytes: batch.stamped_bytes(base, epoch),
@@ -104,7 +104,7 @@ impl LogGuarantee {
     /// Checks the recovered log against the guarantee. Returns the new guarantee.
     pub(super) fn check(&self, reader: &LogReader) -> Result<Self> {
         let log = reader.log();
-        let reader = reader.seeing(Visible::Appended);
+        let reader = reader.seeing(Visibility::Appended);
         let start = reader.start();
         let (end, chain) = reader.end_and_chain();
         let damage = reader.damage();
@@ -121,9 +121,9 @@ impl LogGuarantee {
 
         let mut at = start;
         while at < end {
-            let read = reader.read(at, 256 << 10).map_err(Broken::by(&format!("log {log}: read {at}")))?;
+            let read = reader.read(at, 256 << 10).map_err(Breach::by(&format!("log {log}: read {at}")))?;
             let next = self.follow(start, at, &read.batches);
-            let next = next.map_err(|Broken(what)| Broken(format!("log {log}: {what}")))?;
+            let next = next.map_err(|Breach(what)| Breach(format!("log {log}: {what}")))?;
             holds(next > at && read.next == next, || {
                 format!(
                     "log {log}: a read at {at} returned batches up to {next}, but continues at {}",
@@ -152,10 +152,10 @@ impl LogGuarantee {
     fn follow(&self, start: Offset, at: Offset, batches: &[Bytes]) -> Result<Offset> {
         let mut at = at;
         for bytes in batches {
-            let batch = Batch::parse(bytes.clone(), BatchLimits::CAP).map_err(Broken::by("parse a batch"))?;
+            let batch = Batch::parse(bytes.clone(), BatchLimits::CAP).map_err(Breach::by("parse a batch"))?;
             let base = batch.base_offset().unwrap_or_default();
             let sent = self.sent.iter().find(|sent| sent.base == base);
-            let sent = sent.ok_or_else(|| Broken(format!("no batch was ever appended at {base}")))?;
+            let sent = sent.ok_or_else(|| Breach(format!("no batch was ever appended at {base}")))?;
             holds(base == at || (at == start && base < at && at < sent.end), || {
                 format!("found the batch at {base}, expected the one at {at}")
             })?;

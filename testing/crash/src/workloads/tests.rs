@@ -4,7 +4,7 @@ use tidelog_testkit::sized;
 
 use super::{NAMES, Task, named, raft};
 use crate::recorder::SkippedSyncs;
-use crate::scenario::{Broken, Scenario, data, formatted};
+use crate::scenario::{Breach, Scenario, data, formatted};
 use crate::states::Choice;
 use crate::{check, raft_files};
 
@@ -12,9 +12,9 @@ use crate::{check, raft_files};
 const AGAIN: usize = 2;
 
 /// Records a workload, and at its points the recovery from a killed process, several times.
-struct Repeat;
+struct RepeatTask;
 
-impl Task for Repeat {
+impl Task for RepeatTask {
     type Output = ();
 
     fn with<S: Scenario>(&self, scenario: &S) {
@@ -40,12 +40,12 @@ impl Task for Repeat {
 }
 
 /// Lets one in so many syncs of a workload fail, and returns the points whose recovery breaks a guarantee.
-struct FailSyncs {
+struct SyncFailureTask {
     one_in: usize,
 }
 
-impl Task for FailSyncs {
-    type Output = Vec<(usize, Broken)>;
+impl Task for SyncFailureTask {
+    type Output = Vec<(usize, Breach)>;
 
     fn with<S: Scenario>(&self, scenario: &S) -> Self::Output {
         let trace = check::record(scenario, SkippedSyncs::Nothing).unwrap();
@@ -64,7 +64,7 @@ impl Task for FailSyncs {
 
 /// The first violation that `defect` causes, which the same points must not have without it. To be quick, this checks one
 /// state at each point.
-fn violation_of(defect: Defect, scenario: &impl Scenario) -> Broken {
+fn violation_of(defect: Defect, scenario: &impl Scenario) -> Breach {
     let first_violation = |defect, points: usize| {
         play(defect);
         let trace = check::record(scenario, SkippedSyncs::Nothing).unwrap();
@@ -107,7 +107,7 @@ fn a_checkpoint_of_a_parent_before_that_of_its_child_is_found() {
 #[test]
 fn workloads_and_recoveries_are_deterministic() {
     for name in NAMES {
-        named(name, &Repeat, false).unwrap();
+        named(name, &RepeatTask, false).unwrap();
     }
 }
 
@@ -117,14 +117,14 @@ fn workloads_and_recoveries_are_deterministic() {
 #[test]
 fn a_start_after_a_failed_sync_of_the_raft_log_keeps_later_entries() {
     for name in ["raft", "recycled", "shrink"] {
-        assert_eq!(named(name, &FailSyncs { one_in: 1 }, false).unwrap(), [], "{name}");
+        assert_eq!(named(name, &SyncFailureTask { one_in: 1 }, false).unwrap(), [], "{name}");
     }
 }
 
 #[test]
 fn no_start_trusts_the_pages_of_a_failed_sync() {
     for name in NAMES {
-        assert_eq!(named(name, &FailSyncs { one_in: sized(5, 1) }, false).unwrap(), [], "{name}");
+        assert_eq!(named(name, &SyncFailureTask { one_in: sized(5, 1) }, false).unwrap(), [], "{name}");
     }
 }
 

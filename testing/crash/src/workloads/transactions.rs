@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
-use tidelog_consensus::core::{ApplyTask, Committed};
+use tidelog_consensus::core::{ApplyTask, CommittedEntry};
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::Storage;
@@ -31,10 +31,10 @@ use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{
     GroupId, LogId, NodeId, Offset, ProducerEpoch, ProducerId, RaftIndex, Term, TimestampMs,
 };
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, TransactionEnd};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, TransactionEnd};
 
 use super::embedded::{is_steady, log};
-use crate::scenario::{Broken, Result, Scenario, data, formatted, holds};
+use crate::scenario::{Breach, Result, Scenario, data, formatted, holds};
 
 const GROUP: GroupId = GroupId(1);
 const CHILD: GroupId = GroupId(3);
@@ -80,15 +80,15 @@ type Contents = (Vec<(Vec<Bytes>, LogTransactions)>, [Option<TransactionState>; 
 /// One record. A segment has space for four of them.
 fn batch(producer: Option<ProducerStamp>) -> Result<Batch> {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    let pushed = builder.push(TIME, None, Some(&[7; 750]), &[]).map_err(Broken::by("add a record"))?;
-    holds(pushed == Pushed::Taken, || "the batch is full".to_owned())?;
-    builder.build(producer).map_err(Broken::by("build a batch"))
+    let pushed = builder.push(TIME, None, Some(&[7; 750]), &[]).map_err(Breach::by("add a record"))?;
+    holds(pushed == PushOutcome::Taken, || "the batch is full".to_owned())?;
+    builder.build(producer).map_err(Breach::by("build a batch"))
 }
 
 /// Its batches have no producer, so nothing would hide a repetition.
 fn bundle(_step: u64) -> Result<Command> {
     let batch = batch(None)?.into_bytes();
-    let batch_bytes = u32::try_from(batch.len()).map_err(Broken::by("measure a batch"))?;
+    let batch_bytes = u32::try_from(batch.len()).map_err(Breach::by("measure a batch"))?;
     let appends = LOGS.map(|log| BundledAppend { log, append_time: TIME, owner: None, batch_bytes });
     Ok(Command::Bundle { appends: appends.into(), batches: batch.repeat(LOGS.len()).into() })
 }
@@ -112,7 +112,7 @@ fn transaction_step(step: u64) -> Result<Command> {
     let Some(&log) = usize::try_from(step / 2).ok().and_then(|place| LOGS.get(place)) else {
         return Ok(Command::Transactions(TransactionCommand::Finish(transaction.decision(end, TIME))));
     };
-    let first_sequence = i32::try_from(round).map_err(Broken::by("number a batch"))?;
+    let first_sequence = i32::try_from(round).map_err(Breach::by("number a batch"))?;
     let batch = batch(Some(ProducerStamp { id: producer.id, epoch: 0, first_sequence }))?;
     let batch = batch.in_transaction().into_bytes();
     let permit = Box::new(Permit { transaction, follows_abort: false, confirmed_at: RaftIndex::ZERO });
@@ -140,14 +140,14 @@ impl Transactions {
         // One thread recovers both logs, so that each run has the same order of operations.
         let options = Options { reserve_bytes: 0, open_threads: 1, ..Options::new(TIME) };
         let engine =
-            Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
-        if engine.load_checkpoint(GROUP).map_err(Broken::by("load the checkpoint"))?.is_none() {
+            Engine::open(Arc::clone(storage), data(), options).map_err(Breach::by("open the engine"))?;
+        if engine.load_checkpoint(GROUP).map_err(Breach::by("load the checkpoint"))?.is_none() {
             let genesis = genesis_checkpoint(GROUP, &[NodeId(0)], &[GROUP]);
-            engine.write_checkpoint(&genesis).map_err(Broken::by("write the first checkpoint"))?;
+            engine.write_checkpoint(&genesis).map_err(Breach::by("write the first checkpoint"))?;
         }
 
         let machines =
-            Machines::open(Arc::clone(&engine), &[GROUP]).map_err(Broken::by("open the machine"))?;
+            Machines::open(Arc::clone(&engine), &[GROUP]).map_err(Breach::by("open the machine"))?;
         let mut replicas = Replicas { engine, machines };
         self.apply_all(&mut replicas, last)?;
         replicas.machines.allow_write_buffers(self.write_buffers);
@@ -170,7 +170,7 @@ impl Transactions {
             }
 
             holds(is_free(), || "the parent keeps a checkpoint from before its split".to_owned())?;
-            machines.reopen(CHILD).map_err(Broken::by("open the child"))?;
+            machines.reopen(CHILD).map_err(Breach::by("open the child"))?;
         }
         self.apply(machines, CHILD, last)
     }
@@ -185,13 +185,19 @@ impl Transactions {
                 Some(Ordering::Greater) => self.command(index - 1)?,
             });
             let entry = Entry { index, term, context: context.into(), data, ..Entry::default() };
-            Ok(Committed { index: RaftIndex(index), term: Term(term), token: None, members: None, entry })
+            Ok(CommittedEntry {
+                index: RaftIndex(index),
+                term: Term(term),
+                token: None,
+                members: None,
+                entry,
+            })
         };
 
         let next = machines.applied(group).unwrap_or_default().index.get() + 1;
         let entries = (next..=last).map(committed).collect::<Result<_>>()?;
         let stopped = machines.apply(ApplyTask { group, entries }).stopped;
-        stopped.map_or(Ok(()), Err).map_err(Broken::by("apply"))
+        stopped.map_or(Ok(()), Err).map_err(Breach::by("apply"))
     }
 
     /// Commits and applies the entries up to `last`. Asks for checkpoints after each fourth one. Only every second
@@ -202,7 +208,7 @@ impl Transactions {
             self.apply_all(replicas, index)?;
             for group in [GROUP, CHILD].into_iter().filter(|_| index.is_multiple_of(4)) {
                 if index.is_multiple_of(8) {
-                    replicas.machines.flush_buffers(group).map_err(Broken::by("flush the buffers"))?;
+                    replicas.machines.flush_buffers(group).map_err(Breach::by("flush the buffers"))?;
                 }
                 checkpoint(&mut replicas.machines, group)?;
             }
@@ -216,7 +222,7 @@ fn checkpoint(machines: &mut Machines, group: GroupId) -> Result<()> {
     else {
         return Ok(());
     };
-    job.run().and_then(|done| machines.checkpoint_done(&done)).map_err(Broken::by("take a checkpoint"))
+    job.run().and_then(|done| machines.checkpoint_done(&done)).map_err(Breach::by("take a checkpoint"))
 }
 
 fn contents(Replicas { machines, .. }: &Replicas) -> Result<Contents> {
@@ -225,7 +231,7 @@ fn contents(Replicas { machines, .. }: &Replicas) -> Result<Contents> {
         let mut at = Offset::ZERO;
         let mut batches = Vec::new();
         while at < reader.end() {
-            let read = reader.read(at, 1 << 20).map_err(Broken::by("read a log"))?;
+            let read = reader.read(at, 1 << 20).map_err(Breach::by("read a log"))?;
             holds(read.next > at, || format!("a read at {at} returns nothing"))?;
             batches.extend(read.batches);
             at = read.next;
@@ -240,7 +246,7 @@ fn contents(Replicas { machines, .. }: &Replicas) -> Result<Contents> {
 
 impl Scenario for Transactions {
     type Guarantee = u64;
-    type Held = Replicas;
+    type Process = Replicas;
 
     fn name(&self) -> &'static str {
         self.name

@@ -3,7 +3,7 @@
 use tidelog_messages::protocol::JobOutcome;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, EXPECTED_OFFSET, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, EXPECTED_OFFSET, PushOutcome};
 
 use super::ORDERS;
 use super::jobs::{assert_ends, copy_tail};
@@ -16,7 +16,7 @@ use crate::world::World;
 async fn write_expecting(cluster: &Cluster, offset: &str) {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     let headers = [(EXPECTED_OFFSET.as_bytes(), Some(offset.as_bytes()))];
-    assert_eq!(builder.push(TimestampMs(1), None, Some(b"paid"), &headers), Ok(Pushed::Taken));
+    assert_eq!(builder.push(TimestampMs(1), None, Some(b"paid"), &headers), Ok(PushOutcome::Taken));
     let batch = builder.build(None).unwrap().into_bytes();
     let send = async || Connections::default().send(cluster, ORDERS, None, batch.clone()).await;
     cluster.time.until("an append", send).await;

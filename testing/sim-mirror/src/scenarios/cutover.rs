@@ -1,6 +1,6 @@
 //! Promotion, failover, the watch of the source, and the ways back.
 
-use tidelog_engine::storage::sim_disk::{self, Crash, Failure, Fault, Lasting};
+use tidelog_engine::storage::sim_disk::{self, Crash, Failure, Fault, Recurrence};
 use tidelog_messages::access::{Acl, Operation, Principal, ResourceKind};
 use tidelog_messages::protocol::{
     AccessRequest, CopyState, MirrorAnswer, MirrorConcernKind, MirrorRequest, MirrorState, PromotionKind,
@@ -217,7 +217,7 @@ fn a_failover_that_cannot_write_its_gap_is_no_success_and_the_nodes_finish_it() 
     World::small(Product::Kafka).play(async |World { old, new, .. }| {
         mirror_orders(old, new).await;
         let full = Fault::next(sim_disk::Operation::Write, Failure::NoSpace).on_path("logs/");
-        new.machine(0, |node| node.disk.inject(Fault { lasting: Lasting::Always, ..full }));
+        new.machine(0, |node| node.disk.inject(Fault { lasting: Recurrence::Always, ..full }));
         let result = Box::pin(mirror::failover(&new.tool.client(), MIRROR, &[], 10, true)).await;
         says(&result.unwrap_err().to_string(), "E2519");
         new.machine(0, |node| node.disk.clear_faults());

@@ -5,7 +5,7 @@ use tidelog_messages::protocol::{Answer, Request};
 use tidelog_sim::node::FREE_BYTES;
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{Offset, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use super::ORDERS;
 use crate::commands::Connections;
@@ -15,7 +15,10 @@ use crate::world::World;
 pub(super) fn batch(keys: &[&str], producer: Option<ProducerStamp>) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     for key in keys {
-        assert_eq!(builder.push(TimestampMs(1), Some(key.as_bytes()), Some(b"paid"), &[]), Ok(Pushed::Taken));
+        assert_eq!(
+            builder.push(TimestampMs(1), Some(key.as_bytes()), Some(b"paid"), &[]),
+            Ok(PushOutcome::Taken)
+        );
     }
     builder.build(producer).unwrap().into_bytes()
 }
@@ -31,7 +34,7 @@ fn the_retry_of_a_copied_batch_may_have_other_times_and_another_codec() {
             for (key, time) in keys.into_iter().zip([time, 2 * time]) {
                 assert_eq!(
                     builder.push(TimestampMs(time), Some(key), Some(b"value"), &[]),
-                    Ok(Pushed::Taken)
+                    Ok(PushOutcome::Taken)
                 );
             }
 
@@ -98,7 +101,7 @@ fn a_first_answer_that_is_older_than_the_deadline_is_fetched_again() {
         time.pass(2_000).await;
 
         let mut tombstone = BatchBuilder::new(Codec::None, BuilderLimits::default());
-        assert_eq!(tombstone.push(TimestampMs(1), Some(b"a"), None, &[]), Ok(Pushed::Taken));
+        assert_eq!(tombstone.push(TimestampMs(1), Some(b"a"), None, &[]), Ok(PushOutcome::Taken));
         send(tombstone.build(None).unwrap().into_bytes()).await;
         send(batch(&["b"], None)).await;
 

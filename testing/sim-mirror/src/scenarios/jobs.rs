@@ -8,7 +8,7 @@ use tidelog_messages::protocol::{AccessRequest, JobOutcome, Request, TailDestina
 use tidelog_operations::mirror::{self, JobReport};
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{Offset, ProducerEpoch, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Record, TransactionEnd};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Record, TransactionEnd};
 
 use super::ORDERS;
 use crate::Place;
@@ -28,7 +28,7 @@ pub(super) async fn write(
     let time = TimestampMs(cluster.time.now_ms().cast_signed());
     assert_eq!(
         builder.push(time, Some(b"key"), Some(value.as_bytes()), &[(b"header", None)]),
-        Ok(Pushed::Taken)
+        Ok(PushOutcome::Taken)
     );
 
     let batch = builder

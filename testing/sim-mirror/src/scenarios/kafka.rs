@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use tidelog_messages::protocol::{CopyState, JobOutcome, MirrorConcernKind, Request};
-use tidelog_operations::mirror::{self, Promoted};
+use tidelog_operations::mirror::{self, PromotionOutcome};
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::ORDERS;
@@ -147,7 +147,7 @@ fn the_quiet_time_runs_while_members_leave_and_begins_again_with_a_commit() {
             let promotion = async {
                 let done =
                     Box::pin(mirror::promote(&new.tool.client(), MIRROR, &[], Duration::from_secs(60))).await;
-                assert!(matches!(done, Ok(Promoted::Done(_))), "{done:?}");
+                assert!(matches!(done, Ok(PromotionOutcome::Done(_))), "{done:?}");
                 time.now_ms() - began
             };
             let ((), took_ms) = join(session, promotion).await;

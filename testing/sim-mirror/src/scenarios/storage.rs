@@ -5,9 +5,9 @@ use std::time::Duration;
 use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_messages::protocol::Request;
-use tidelog_operations::import::{self, Choices, Source, Unproven};
+use tidelog_operations::import::{self, Choices, Source, UnprovenPolicy};
 use tidelog_sim::node::DATA;
-use tidelog_state::checkpoint::Uncovered;
+use tidelog_state::checkpoint::UncoveredChanges;
 use tidelog_state::command::Command;
 use tidelog_state::mirrors::{CopyNote, LogMode, LogsCommand};
 use tidelog_wire::ids::Offset;
@@ -141,8 +141,8 @@ fn a_copy_is_compacted_and_a_gap_of_billions_can_then_be_imported() {
 
         new.kill(0, Crash::ProcessOnly);
         let storage = new.machine(0, |node| node.disk.storage()).unwrap();
-        let source = Source::open(storage, vec![DATA.into()], |_| Ok(Uncovered::default())).unwrap();
-        let choices = Choices { skip_damaged: false, unproven: Some(Unproven::Take) };
+        let source = Source::open(storage, vec![DATA.into()], |_| Ok(UncoveredChanges::default())).unwrap();
+        let choices = Choices { skip_damaged: false, unproven: Some(UnprovenPolicy::Take) };
         Box::pin(import::run(&old.tool.client(), "saved".to_owned(), source, None, choices, &()))
             .await
             .unwrap();

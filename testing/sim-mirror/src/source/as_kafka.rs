@@ -17,7 +17,6 @@ use tidelog_wire::ids::{ChannelUuid, LogId};
 use super::Product;
 use super::listener::{Listener, NO_SESSION};
 use crate::contents::fetch_from;
-use crate::locked;
 
 /// The last versions that [`Product::OldKafka`] has.
 const OLD_VERSIONS: [(ApiKey, i16); 4] =
@@ -45,7 +44,7 @@ const OWN_END_WAIT_MS: u64 = 200;
 /// The partitions of a fetch by the name and the id of their topic, also those that only its session names. A log of Kafka
 /// may have news for them while the handlers have none.
 #[derive(Debug, Default)]
-pub(super) struct Fetching(BTreeMap<(String, ChannelUuid), BTreeMap<i32, FetchedPartition>>);
+pub(super) struct FetchedPartitions(BTreeMap<(String, ChannelUuid), BTreeMap<i32, FetchedPartition>>);
 
 #[derive(Debug, Default)]
 struct FetchedPartition {
@@ -54,7 +53,7 @@ struct FetchedPartition {
     known: Option<PartitionData>,
 }
 
-impl Fetching {
+impl FetchedPartitions {
     /// Takes the changes of a request.
     fn update(&mut self, request: &FetchRequest) {
         for topic in &request.forgotten_topics_data {
@@ -145,8 +144,8 @@ impl Listener {
         let has_session = request.session_epoch != NO_SESSION;
         let only_committed = request.isolation_level != 0;
         let mut fetching = match request.session_epoch {
-            1.. => std::mem::take(&mut *locked(&self.fetching)),
-            _ => Fetching::default(),
+            1.. => std::mem::take(&mut *self.fetching.lock()),
+            _ => FetchedPartitions::default(),
         };
         fetching.update(&request);
         self.limit_wait(&fetching, &mut request).await;
@@ -187,13 +186,13 @@ impl Listener {
         }
 
         if has_session {
-            *locked(&self.fetching) = fetching;
+            *self.fetching.lock() = fetching;
         }
         Some(FetchResponse { responses, ..real })
     }
 
     /// Keeps the handlers from waiting if only a log of Kafka knows how long to wait.
-    async fn limit_wait(&self, fetching: &Fetching, request: &mut FetchRequest) {
+    async fn limit_wait(&self, fetching: &FetchedPartitions, request: &mut FetchRequest) {
         let mut has_own_end = false;
         for ((topic, topic_id), partitions) in &fetching.0 {
             for FetchedPartition { asked, .. } in partitions.values() {

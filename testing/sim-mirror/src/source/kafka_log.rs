@@ -21,7 +21,7 @@ use tidelog_wire::ids::LogId;
 use tidelog_wire::records::{Record, TransactionEnd, retain, transaction_end, with_records};
 
 use crate::contents::{Contents, records_of};
-use crate::journal::{Journal, Seen};
+use crate::journal::{CoverageEvent, Journal};
 use crate::ledger::foreign_batch;
 
 /// A partition of Kafka.
@@ -233,13 +233,13 @@ impl KafkaLog {
             let left = if batch.count() == 0 {
                 None
             } else if batch.is_control() {
-                (with_data.remove(&producer_id) || !expires(base_offset, Seen::ExpiredMarker))
+                (with_data.remove(&producer_id) || !expires(base_offset, CoverageEvent::ExpiredMarker))
                     .then(|| batch.clone())
             } else {
                 let stays = |record: &Record| {
                     newest.get(&record.key) == Some(&record.offset)
                         && (record.value.is_some()
-                            || !expires(record.offset.get().cast_signed(), Seen::ExpiredTombstone))
+                            || !expires(record.offset.get().cast_signed(), CoverageEvent::ExpiredTombstone))
                 };
                 let left = retain(&batch, stays)
                     .ok()

@@ -9,10 +9,11 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidelog_broker::{Broker, ChannelRef};
 use tidelog_kafka::direct::{DirectConnection, DirectListener};
 use tidelog_messages::access::Operation;
@@ -23,12 +24,12 @@ use tidelog_messages::protocol::TokenLogin;
 use tidelog_server::session::{Clients, ConnectionLimits, Login, RequestMemory};
 use tidelog_wire::ids::{ChannelUuid, LogId};
 
-use super::as_kafka::Fetching;
+use super::as_kafka::FetchedPartitions;
 use super::kafka_log::placed;
 use super::{Product, USER, without_size};
 use crate::cluster::{Cluster, Server};
 use crate::contents::batches_of;
-use crate::journal::Seen;
+use crate::journal::CoverageEvent;
 use crate::ledger::foreign_batch;
 
 /// The session epochs of a fetch that wants no session, and of one that opens a session.
@@ -60,7 +61,7 @@ pub(super) struct Listener {
     /// It may do everything. Only the handlers check the permissions of the mirror.
     pub(super) broker: Arc<Broker>,
     /// The partitions of the fetch session, if the cluster stands for Kafka.
-    pub(super) fetching: Mutex<Fetching>,
+    pub(super) fetching: Mutex<FetchedPartitions>,
     handlers: DirectConnection,
 }
 
@@ -158,12 +159,12 @@ impl Listener {
         let Some(last) = parts.last_mut() else { return };
         if may_cut && behaviour.fails(3) {
             last.truncate(behaviour.chance.pick(&[1, 11, 12, 17, 60, last.len() - 1]).unwrap_or(1));
-            self.cluster.journal.note(Seen::CutBatch, &log);
+            self.cluster.journal.note(CoverageEvent::CutBatch, &log);
         } else if std::mem::take(&mut behaviour.damages_once) {
             let mut bytes = last.to_vec();
             bytes.last_mut().into_iter().for_each(|byte| *byte ^= 1);
             *last = bytes.into();
-            self.cluster.journal.note(Seen::DamagedBatch, &log);
+            self.cluster.journal.note(CoverageEvent::DamagedBatch, &log);
         }
     }
 }

@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidelog_broker::{Acknowledged, Isolation, OffsetQuery, Protocol, TransactionSession, Worker};
+use tidelog_broker::{AcknowledgedBatch, Isolation, OffsetQuery, Protocol, TransactionSession, Worker};
 use tidelog_messages::protocol::{self, AcknowledgeType, Answer, Request, TakeRequest};
-use tidelog_sim::Unlimited;
+use tidelog_sim::UnlimitedBudget;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{LogId, ProducerEpoch};
 use tidelog_wire::records::TransactionEnd;
@@ -17,7 +17,7 @@ use crate::Place;
 use crate::cluster::Cluster;
 use crate::commands::Connections;
 use crate::contents::{fetch_from, records_of};
-use crate::journal::Seen;
+use crate::journal::CoverageEvent;
 use crate::ledger::{Acknowledgement, Fate, foreign_batch};
 
 const TRANSACTION_TIMEOUT_MS: i32 = 4_000;
@@ -46,7 +46,7 @@ impl Story<'_> {
 
                 if let Some(stored) = stored.filter(|_| !self.loses_answers.get()) {
                     if stored.duplicate && cluster.name != first {
-                        self.journal.note(Seen::RetryRecognized, &place);
+                        self.journal.note(CoverageEvent::RetryRecognized, &place);
                     }
                     self.acknowledge(cluster, place, times, &stored);
                     return Some(());
@@ -77,10 +77,10 @@ impl Story<'_> {
         Some((if fate == Fate::Committed { batch } else { batch.in_transaction() }.into_bytes(), times))
     }
 
-    fn acknowledge(&self, cluster: &Cluster, place: Place, times: Range<i64>, stored: &Acknowledged) {
+    fn acknowledge(&self, cluster: &Cluster, place: Place, times: Range<i64>, stored: &AcknowledgedBatch) {
         let offset = stored.base_offset.get();
         let time = cluster.processes.wall();
-        self.journal.note(Seen::Acknowledged, &(cluster, place, offset..=stored.last_offset.get()));
+        self.journal.note(CoverageEvent::Acknowledged, &(cluster, place, offset..=stored.last_offset.get()));
         self.ledger.borrow_mut().acknowledge(times, Acknowledgement { offset, time });
     }
 
@@ -104,8 +104,8 @@ impl Story<'_> {
 
             let written = self.write_transaction(cluster, id, producer).await.filter(|_| !self.one_in(3));
             let (end, seen) = match written {
-                Some(_) => (TransactionEnd::Committed, Seen::Committed),
-                None => (TransactionEnd::Aborted, Seen::Aborted),
+                Some(_) => (TransactionEnd::Committed, CoverageEvent::Committed),
+                None => (TransactionEnd::Aborted, CoverageEvent::Aborted),
             };
             let written = written.unwrap_or_default();
             self.ledger.borrow_mut().decide(&written, Fate::Unknown);
@@ -164,7 +164,7 @@ impl Story<'_> {
         self.commits.borrow_mut().push(ends);
         let offset = if self.one_in(5) { end.saturating_sub(self.between(0, 20)) } else { end };
         self.home().commit(BILLING, place, offset, number.to_string()).await?;
-        self.journal.note(Seen::OffsetsCommitted, &(place, offset, number));
+        self.journal.note(CoverageEvent::OffsetsCommitted, &(place, offset, number));
         Some(())
     }
 
@@ -188,7 +188,7 @@ impl Story<'_> {
                 found.get() >= end,
                 "offsets follow the records: commit {number} needs {end} in {place:?}, which ends at {found}"
             );
-            self.journal.note(Seen::OffsetsCopied, &(number, place));
+            self.journal.note(CoverageEvent::OffsetsCopied, &(number, place));
         }
         Some(())
     }
@@ -216,7 +216,7 @@ impl Story<'_> {
             );
 
             records.values().for_each(|record| self.ledger.borrow().check_read(place, record));
-            self.journal.note(Seen::ReadFromCopy, &(place, first..last.next_offset.get()));
+            self.journal.note(CoverageEvent::ReadFromCopy, &(place, first..last.next_offset.get()));
             Some(())
         };
         self.repeat(&self.watchers, 1_000, step).await;
@@ -234,7 +234,7 @@ impl Story<'_> {
     }
 
     pub(super) async fn work(&self) -> Option<()> {
-        self.journal.note(Seen::JobsTaken, &self.take_jobs(self.home()).await?);
+        self.journal.note(CoverageEvent::JobsTaken, &self.take_jobs(self.home()).await?);
         Some(())
     }
 
@@ -251,7 +251,8 @@ impl Story<'_> {
         };
 
         let taken = leader.run(|broker| async move {
-            let (taken, _) = Box::pin(broker.queues().take_native(&request, &mut Unlimited)).await.ok()?;
+            let (taken, _) =
+                Box::pin(broker.queues().take_native(&request, &mut UnlimitedBudget)).await.ok()?;
             for one in &taken.logs {
                 let worker = Worker::with_token(taken.holder);
                 let mut ranges = Vec::new();

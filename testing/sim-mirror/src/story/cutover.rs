@@ -10,7 +10,7 @@ use tidelog_messages::protocol::{
 };
 use tidelog_operations::mirror;
 use tidelog_state::command::Command;
-use tidelog_state::mirrors::Fetched;
+use tidelog_state::mirrors::SourceFetch;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{Offset, TimestampMs};
 
@@ -20,7 +20,7 @@ use crate::Place;
 use crate::cluster::Cluster;
 use crate::commands::MIRROR;
 use crate::contents::Contents;
-use crate::journal::Seen;
+use crate::journal::CoverageEvent;
 use crate::ledger::{Fate, foreign_batch};
 use crate::source::{Product, placed};
 
@@ -73,8 +73,8 @@ impl Story<'_> {
         let (first, ()) = join(self.time.within(life_ms, copy.try_promote()), release).await;
         self.stop(&[&self.faults, &self.transactors]).await;
         match &first {
-            None => self.journal.note(Seen::PromotionInterrupted, &life_ms),
-            Some(Err(problems)) => self.journal.note(Seen::PromotionRefused, problems),
+            None => self.journal.note(CoverageEvent::PromotionInterrupted, &life_ms),
+            Some(Err(problems)) => self.journal.note(CoverageEvent::PromotionRefused, problems),
             Some(Ok(_)) => {}
         }
 
@@ -86,7 +86,7 @@ impl Story<'_> {
         };
 
         let promotions = self.promotions(&status);
-        self.journal.note(Seen::Promoted, &promotions);
+        self.journal.note(CoverageEvent::Promoted, &promotions);
         for place in self.places() {
             let mut theirs = source.read(place).await;
             let mut own = copy.read(place).await;
@@ -143,7 +143,7 @@ impl Story<'_> {
         let gap =
             self.pick(&[FAILOVER_GAP, FAILOVER_GAP, 3, 0]).filter(|_| !needs_gap).unwrap_or(FAILOVER_GAP);
         let promotions = self.promotions(&copy.fail_over(gap).await);
-        self.journal.note(Seen::FailedOver, &(gap, &promotions));
+        self.journal.note(CoverageEvent::FailedOver, &(gap, &promotions));
         source.behaviour().holds_fetches = false;
         self.loses_answers.set(true);
         self.stop(&[&self.faults, &self.transactors, &self.consumers]).await;
@@ -181,7 +181,7 @@ impl Story<'_> {
                 let is_stated = Some(Offset(at.offset)) < stated.source_end
                     || complete_at.is_none_or(|complete_at| at.time.get() + slack_ms >= complete_at.get());
                 assert!(is_stated, "the stated loss covers the real one: {sent:?} is lost: {stated:?}");
-                self.journal.note(Seen::RecordsLost, &(place, at.offset));
+                self.journal.note(CoverageEvent::RecordsLost, &(place, at.offset));
                 sent.acknowledged = None;
             } else if sent.fate == Fate::Committed
                 && stated.aborted > 0
@@ -270,7 +270,7 @@ impl Story<'_> {
             assert!(is_reported().await.is_err(), "the watch raises no false alarm: {written:?}");
         } else if written.iter().any(|place| self.is_in_ledger(*place)) && self.one_in(3) {
             self.time.until("the watch reports a written source", is_reported).await;
-            self.journal.note(Seen::SourceWritten, &written);
+            self.journal.note(CoverageEvent::SourceWritten, &written);
         }
     }
 
@@ -282,13 +282,13 @@ impl Story<'_> {
         let command = Command::Mirror {
             log,
             append_time: leader.broker.time(),
-            copy: Box::new(Fetched { end, chain, source_end: end.plus(1), ..Fetched::default() }),
+            copy: Box::new(SourceFetch { end, chain, source_end: end.plus(1), ..SourceFetch::default() }),
             batches: placed(&foreign_batch(1)?, end.get().cast_signed(), 0)?.bytes().clone(),
         };
 
         let outcome = leader.handle.submit(group, command, Duration::from_secs(2)).await.ok()?;
         assert!(matches!(outcome, Outcome::Refused(_)), "a writable log takes no copy: {outcome:?}");
-        self.journal.note(Seen::LateCopy, &log);
+        self.journal.note(CoverageEvent::LateCopy, &log);
         Some(())
     }
 
@@ -318,7 +318,7 @@ impl Story<'_> {
             "a promoted source is adopted: {refused:?}"
         );
         if !left.contains_key(PLAIN) {
-            self.journal.note(Seen::Adopted, &left);
+            self.journal.note(CoverageEvent::Adopted, &left);
         }
 
         if !left.is_empty() {
@@ -331,7 +331,7 @@ impl Story<'_> {
                 .time
                 .until("saved channels are copied anew", async || old.mirror(request.clone()).await)
                 .await;
-            self.journal.note(Seen::Recopied, &recopied);
+            self.journal.note(CoverageEvent::Recopied, &recopied);
         }
 
         self.first_starts.borrow_mut().clear();
@@ -362,7 +362,7 @@ impl Story<'_> {
                     lost.iter().all(is_saved),
                     "copy-tail stores each record once: {place:?} has lost {lost:?}, and saved {saved:?}"
                 );
-                self.journal.note(Seen::TailCopied, &(place, lost.len()));
+                self.journal.note(CoverageEvent::TailCopied, &(place, lost.len()));
             }
         }
     }
@@ -386,7 +386,7 @@ impl Story<'_> {
                 found == tail,
                 "copy-tail stores each record once: {place:?} has got {found:?}, not {tail:?}"
             );
-            self.journal.note(Seen::TailCopied, &(place, tail.len()));
+            self.journal.note(CoverageEvent::TailCopied, &(place, tail.len()));
         }
     }
 
@@ -424,7 +424,7 @@ impl Story<'_> {
             self.time.pass(self.between(0, 400)).await;
             let cluster = self.pick(&[self.home(), self.standby()]).filter(|_| self.one_in(2))?;
             let node = self.between(0, cluster.shape.nodes - 1);
-            self.journal.note(Seen::Crash, &(cluster, node));
+            self.journal.note(CoverageEvent::Crash, &(cluster, node));
             cluster.kill(node, Crash::LoseUnsynced);
             cluster.start(node);
             Some(())

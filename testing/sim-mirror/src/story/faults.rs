@@ -17,7 +17,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 use super::{EXTRA, KEYS, PLAIN, SHORT_DEADLINE_MS, Story};
 use crate::Place;
 use crate::cluster::{Cluster, rule_of_mirrors};
-use crate::journal::Seen;
+use crate::journal::CoverageEvent;
 use crate::source::Product;
 
 impl Story<'_> {
@@ -39,12 +39,12 @@ impl Story<'_> {
                     node,
                     self.pick(&[Crash::ProcessOnly, Crash::LoseUnsynced, Crash::PowerCut { seed }])?,
                 );
-                lasts(Seen::Crash).await;
+                lasts(CoverageEvent::Crash).await;
                 cluster.start(node);
             }
             3 => {
                 nodes.clone().for_each(|node| cluster.kill(node, Crash::LoseUnsynced));
-                lasts(Seen::PowerCut).await;
+                lasts(CoverageEvent::PowerCut).await;
                 nodes.for_each(|node| cluster.start(node));
             }
             4 if nodes.end > 1 => {
@@ -52,17 +52,17 @@ impl Story<'_> {
                     cluster.links.cut(NodeId(node), NodeId(other));
                     cluster.links.cut(NodeId(other), NodeId(node));
                 }
-                lasts(Seen::Isolation).await;
+                lasts(CoverageEvent::Isolation).await;
                 cluster.links.join();
             }
             5 => {
                 cluster.processes.pause(cluster.server(node)?.process.number, ms * 1_000);
-                lasts(Seen::Freeze).await;
+                lasts(CoverageEvent::Freeze).await;
             }
             6 => {
                 cluster.server(node)?;
                 cluster.machine(node, |node| node.disk.set_free_bytes(0));
-                lasts(Seen::FullDisk).await;
+                lasts(CoverageEvent::FullDisk).await;
                 cluster.machine(node, |node| node.disk.set_free_bytes(FREE_BYTES));
             }
             // No mirror can know that its source removes tombstones too early.
@@ -70,7 +70,7 @@ impl Story<'_> {
                 let ahead_ms = self.pick(&[-600_000, -8_000, 8_000, 600_000])?;
                 self.had_wrong_clock.set(true);
                 cluster.machine(node, |node| node.ahead_ms.store(ahead_ms, Ordering::Relaxed));
-                lasts(Seen::WrongClock).await;
+                lasts(CoverageEvent::WrongClock).await;
                 cluster.machine(node, |node| node.ahead_ms.store(0, Ordering::Relaxed));
             }
             8 => self.split(cluster).await?,
@@ -88,7 +88,7 @@ impl Story<'_> {
 
         let group = self.pick(&cluster.any_server()?.handle.groups()).filter(|_| cluster.shape.nodes > 1)?;
         cluster.call(Request::TransferLeader { group, to }).await.ok()?;
-        self.journal.note(Seen::LeaderChange, &(cluster, group, to));
+        self.journal.note(CoverageEvent::LeaderChange, &(cluster, group, to));
         Some(())
     }
 
@@ -102,7 +102,8 @@ impl Story<'_> {
         let plan = SplitPlan { child, replication, logs: [log].into() };
         let command = Command::Meta(MetaCommand::PlanSplit { group, plan });
         let outcome = handle.submit(GroupId::META, command, Duration::from_secs(2)).await.ok()?;
-        (!matches!(outcome, Outcome::Refused(_))).then(|| self.journal.note(Seen::Split, &(cluster, log)))
+        (!matches!(outcome, Outcome::Refused(_)))
+            .then(|| self.journal.note(CoverageEvent::Split, &(cluster, log)))
     }
 
     /// Takes a backup, and may leave the older records of a topic to the archive.
@@ -128,7 +129,7 @@ impl Story<'_> {
         };
 
         match Box::pin(backup::take(&cluster.tool.client(), options, &())).await {
-            Ok(_) => self.journal.note(Seen::Backup, &cluster),
+            Ok(_) => self.journal.note(CoverageEvent::Backup, &cluster),
             Err(error) => self.journal.say(&error),
         }
         Some(())
@@ -166,23 +167,23 @@ impl Story<'_> {
                 0 if !self.had_damage.replace(true) => source.behaviour().damages_once = true,
                 1 | 2 => {
                     source.behaviour().holds_fetches = true;
-                    lasts(Seen::SlowFetches).await;
+                    lasts(CoverageEvent::SlowFetches).await;
                     source.behaviour().holds_fetches = false;
                 }
                 3 => {
                     copy.pause(true).await;
-                    lasts(Seen::Pause).await;
+                    lasts(CoverageEvent::Pause).await;
                     copy.pause(false).await;
                 }
                 4 => {
                     let rule = rule_of_mirrors(ResourceKind::Channel);
                     source.done(Request::Access(AccessRequest::Withdraw(rule.clone()))).await;
-                    lasts(Seen::HiddenTopics).await;
+                    lasts(CoverageEvent::HiddenTopics).await;
                     source.done(Request::Access(AccessRequest::Allow(rule))).await;
                 }
                 _ => {
                     source.behaviour().is_cut = true;
-                    lasts(Seen::Outage).await;
+                    lasts(CoverageEvent::Outage).await;
                     source.behaviour().is_cut = false;
                 }
             }
@@ -195,7 +196,7 @@ impl Story<'_> {
     pub(super) fn stall_followers(&self) -> Option<LogId> {
         let (log, _) = self.home().leader(self.any_place(&[PLAIN])?)?;
         self.home().behaviour().log(log).stall_followers();
-        self.journal.note(Seen::StalledFollowers, &log);
+        self.journal.note(CoverageEvent::StalledFollowers, &log);
         Some(log)
     }
 
@@ -207,7 +208,7 @@ impl Story<'_> {
         self.clean().await;
         self.was_reassigned.set(true);
         self.home().behaviour().log(log).reassign();
-        self.journal.note(Seen::Reassignment, &log);
+        self.journal.note(CoverageEvent::Reassignment, &log);
         Some(())
     }
 
@@ -219,7 +220,7 @@ impl Story<'_> {
         let saved = self.first_starts.borrow().get(&place).copied().unwrap_or(0);
         self.home().behaviour().log(log).forget_start(saved.cast_signed());
         self.home().behaviour().restarts += 1;
-        self.journal.note(Seen::EarlierStart, &(place, saved));
+        self.journal.note(CoverageEvent::EarlierStart, &(place, saved));
 
         let verified = self.verify_under_load().await;
         self.home().behaviour().log(log).delete_again();
@@ -243,11 +244,11 @@ impl Story<'_> {
 
                 self.time.until("a channel grows", grow).await;
                 self.topics.borrow_mut().insert(PLAIN, partitions);
-                self.journal.note(Seen::MorePartitions, &partitions);
+                self.journal.note(CoverageEvent::MorePartitions, &partitions);
             }
             1 if !has_extra => {
                 self.create_extra().await;
-                self.journal.note(Seen::NewTopic, &EXTRA);
+                self.journal.note(CoverageEvent::NewTopic, &EXTRA);
             }
             1 => self.recreate().await?,
             2 | 3 if has_extra && source.shape.product != Product::Tidelog => self.truncate().await,
@@ -269,7 +270,7 @@ impl Story<'_> {
         let contents = self.home().try_read(place).await.ok()?;
         let to = if self.one_in(4) { contents.stable } else { self.between(contents.start, contents.stable) };
         self.home().call(Request::Trim { log: contents.log, to: Offset(to) }).await.ok()?;
-        self.journal.note(Seen::Trim, &(place, to));
+        self.journal.note(CoverageEvent::Trim, &(place, to));
         Some((place, self.home().read(place).await.start))
     }
 
@@ -277,7 +278,7 @@ impl Story<'_> {
         let source = self.home();
         let generation = source.try_read((EXTRA, 0)).await.ok()?.log.generation;
         self.is_rewritten.set(true);
-        self.journal.note(Seen::Recreation, &generation);
+        self.journal.note(CoverageEvent::Recreation, &generation);
 
         let delete = async || {
             let answer = source
@@ -308,7 +309,7 @@ impl Story<'_> {
         self.time.pass(self.between(500, 3_000)).await;
         source.behaviour().log(log).elect();
         source.behaviour().restarts += 1;
-        self.journal.note(Seen::Truncation, &log);
+        self.journal.note(CoverageEvent::Truncation, &log);
     }
 
     /// One pass of Kafka's cleaner.

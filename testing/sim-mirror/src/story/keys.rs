@@ -4,14 +4,14 @@ use tidelog_operations::keys;
 use tidelog_sim::keys::{marked_files, master_id};
 
 use super::Story;
-use crate::cluster::Encrypts;
-use crate::journal::Seen;
+use crate::cluster::EncryptionStart;
+use crate::journal::CoverageEvent;
 
 impl Story<'_> {
     /// Enables encryption and rotates keys, while the mirror copies.
     pub(super) async fn change_keys(&self) {
         let mut clusters = vec![self.home(), self.standby()];
-        clusters.retain(|cluster| cluster.shape.encrypts != Encrypts::Never);
+        clusters.retain(|cluster| cluster.shape.encrypts != EncryptionStart::Never);
         let step = async || {
             let cluster = self.pick(&clusters)?;
             let admin = cluster.tool.client();
@@ -19,11 +19,11 @@ impl Story<'_> {
             let to = master_id(self.pick(&Vec::from_iter(cluster.settings.encryption.masters.clone()))?);
             let (seen, done) = match server.handle.catalogue().master_key() {
                 None => (
-                    Seen::KeysEnabled,
+                    CoverageEvent::KeysEnabled,
                     self.time.within(5_000, Box::pin(keys::enable(&admin, Some(to), &()))).await,
                 ),
                 Some(_) => (
-                    Seen::KeysRotated,
+                    CoverageEvent::KeysRotated,
                     self.time.within(5_000, Box::pin(keys::rotate(&admin, to, &()))).await,
                 ),
             };
@@ -37,8 +37,9 @@ impl Story<'_> {
 
     /// A cluster that has always encrypted has no readable record, whatever the other one does.
     pub(super) fn check_secrecy(&self) {
-        for cluster in
-            [self.home(), self.standby()].into_iter().filter(|it| it.shape.encrypts == Encrypts::Always)
+        for cluster in [self.home(), self.standby()]
+            .into_iter()
+            .filter(|it| it.shape.encrypts == EncryptionStart::Always)
         {
             let of_node = |node| cluster.machine(node, |node| marked_files(&node.disk));
             let files: Vec<_> = (0..cluster.shape.nodes).filter_map(of_node).flatten().collect();
@@ -47,7 +48,7 @@ impl Story<'_> {
                 files.is_empty() && objects.is_empty(),
                 "no file has a plain record: {cluster:?} {files:?} {objects:?}"
             );
-            self.journal.note(Seen::NothingReadable, cluster);
+            self.journal.note(CoverageEvent::NothingReadable, cluster);
         }
     }
 }

@@ -12,11 +12,11 @@ use crate::Place;
 use crate::cluster::Cluster;
 use crate::commands::{MIRROR, state_in};
 use crate::contents::Contents;
-use crate::journal::Seen;
+use crate::journal::CoverageEvent;
 
 /// A copy that will not change without an operator.
 #[derive(Debug)]
-struct Settled {
+struct SettledCopy {
     state: CopyState,
     difference: Option<String>,
 }
@@ -53,7 +53,7 @@ impl Story<'_> {
     /// Waits until each copy is equal to its source and verified. As an operator would, it copies wrong ones anew.
     pub(super) async fn converge(&self) {
         self.time.until("each copy converges, or says why not", async || self.audit().await).await;
-        self.journal.note(Seen::Verified, &self.standby());
+        self.journal.note(CoverageEvent::Verified, &self.standby());
     }
 
     async fn audit(&self) -> Result<(), String> {
@@ -64,7 +64,7 @@ impl Story<'_> {
             all.insert(place, self.judge(place, &status).await?);
         }
 
-        let needs_recopy = |one: &Settled| one.difference.is_some() || one.state == CopyState::Halted;
+        let needs_recopy = |one: &SettledCopy| one.difference.is_some() || one.state == CopyState::Halted;
         let wrong: BTreeSet<_> = all
             .iter()
             .filter(|(_, one)| needs_recopy(one))
@@ -85,13 +85,13 @@ impl Story<'_> {
                     outcome != Some(JobOutcome::Ok),
                     "verify finds a wrong copy: {place:?}: {difference}"
                 );
-                self.journal.note(Seen::WrongCopyFound, &(place, difference));
+                self.journal.note(CoverageEvent::WrongCopyFound, &(place, difference));
             } else if self.is_in_ledger(*place) && one.state != CopyState::Halted {
                 assert!(
                     outcome != Some(JobOutcome::Different),
                     "verify raises no false alarm: {place:?}: {report:?}"
                 );
-                self.journal.note(Seen::EqualCopy, place);
+                self.journal.note(CoverageEvent::EqualCopy, place);
             }
         }
 
@@ -105,12 +105,12 @@ impl Story<'_> {
             accept_loss: false,
         })
         .await?;
-        self.journal.note(Seen::Recopied, &wrong);
+        self.journal.note(CoverageEvent::Recopied, &wrong);
         Err(format!("{all:?}; {:?}", status.problems))
     }
 
     /// Checks one copy. Fails while the mirror still has work with it.
-    async fn judge(&self, place: Place, status: &MirrorStatus) -> Result<Settled, String> {
+    async fn judge(&self, place: Place, status: &MirrorStatus) -> Result<SettledCopy, String> {
         let state = state_in(status, place);
         let problems = &status.problems;
         // Nobody knows when an adopted log was complete, so each gap is a cause for doubt.
@@ -134,15 +134,15 @@ impl Story<'_> {
         let difference = copy.difference(&source, place.0 == KEYS);
         let has_arrived = (copy.stable, copy.end) == (source.end, source.end);
         if state == CopyState::Halted {
-            self.journal.note(Seen::Halted, &(place, problems));
+            self.journal.note(CoverageEvent::Halted, &(place, problems));
         } else if state == CopyState::Unproven && has_arrived {
-            self.journal.note(Seen::Unproven, &place);
+            self.journal.note(CoverageEvent::Unproven, &place);
         } else if state != CopyState::Following || !has_arrived || difference.is_some() {
             return Err(format!("{place:?} is {state:?}: {difference:?}; {problems:?}"));
         } else if copy.records.len() != source.records.len() {
-            self.journal.note(Seen::CompactedCopy, &place);
+            self.journal.note(CoverageEvent::CompactedCopy, &place);
         }
-        Ok(Settled { state, difference })
+        Ok(SettledCopy { state, difference })
     }
 
     /// Compares the offsets of the consumer group, the starts of the queues, and the rule of the reader.
@@ -171,7 +171,7 @@ impl Story<'_> {
             if own != theirs && !is_lost {
                 return Err(format!("the queues start at {own:?}, at the source at {theirs:?}"));
             }
-            self.journal.note(Seen::QueueCopied, &own);
+            self.journal.note(CoverageEvent::QueueCopied, &own);
         }
 
         let rules = copy.done(Request::Access(AccessRequest::Acls)).await;
@@ -179,7 +179,7 @@ impl Story<'_> {
         {
             return Err(format!("the rules are {rules:?}"));
         }
-        self.journal.note(Seen::RuleCopied, &copy);
+        self.journal.note(CoverageEvent::RuleCopied, &copy);
         Ok(())
     }
 
@@ -189,7 +189,7 @@ impl Story<'_> {
         for one in report.partitions.iter().filter(|one| !self.may_halt(&one.channel)) {
             assert!(one.result.outcome != JobOutcome::Different, "verify raises no false alarm: {one:?}");
         }
-        self.journal.note(Seen::VerifiedUnderLoad, &report.outcome());
+        self.journal.note(CoverageEvent::VerifiedUnderLoad, &report.outcome());
         Some(())
     }
 
@@ -215,7 +215,7 @@ impl Story<'_> {
         let outcome = outcome_in(&report.ok()?, place);
         assert!(outcome != Some(JobOutcome::Ok), "verify finds a wrong copy: {place:?} differs at {base}");
         (outcome == Some(JobOutcome::Different))
-            .then(|| self.journal.note(Seen::WrongCopyFound, &(place, base)))
+            .then(|| self.journal.note(CoverageEvent::WrongCopyFound, &(place, base)))
     }
 }
 

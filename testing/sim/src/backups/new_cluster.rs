@@ -25,7 +25,7 @@ use tidelog_wire::records::Record;
 
 use super::Tool;
 use crate::chance::Chance;
-use crate::clients::serve::Unlimited;
+use crate::clients::serve::UnlimitedBudget;
 use crate::environment::network::Links;
 use crate::environment::processes::Processes;
 use crate::environment::store::Store;
@@ -293,7 +293,7 @@ async fn fetch_all(
             isolation,
         };
 
-        let fetched = broker.records().fetch(&request, &mut Unlimited).await.ok()?;
+        let fetched = broker.records().fetch(&request, &mut UnlimitedBudget).await.ok()?;
         for mut batches in fetched.batches {
             while let Some(batch) = AnyBatch::take_first(&mut batches, BatchLimits::CAP).ok()? {
                 let found = if batch.is_control() { Vec::new() } else { records(batch.bytes()) };

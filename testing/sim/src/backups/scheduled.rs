@@ -13,9 +13,9 @@ use tidelog_operations::backup::schedule;
 use tidelog_wire::ids::TimestampMs;
 use tokio::sync::watch;
 
-use super::Complete;
-use crate::coverage::Seen;
-use crate::node::{Running, SimNode};
+use super::CompleteBackup;
+use crate::coverage::CoverageEvent;
+use crate::node::{NodeProcess, SimNode};
 use crate::oracle::backups::Period;
 use crate::schedule::Micros;
 use crate::world::{Event, World};
@@ -25,19 +25,19 @@ const LOOK_MICROS: u64 = 50_000;
 
 /// The scheduled backups of a run.
 #[derive(Debug, Default)]
-pub(super) struct Scheduled {
+pub(super) struct ScheduledBackups {
     has_ended: watch::Sender<bool>,
     /// The times of the cluster, each with the last look before a node had it. No backup begins before it is due.
     reached: BTreeMap<TimestampMs, Micros>,
     looked_at: Micros,
     /// By the time at which they were due.
-    complete: BTreeMap<TimestampMs, Complete>,
+    complete: BTreeMap<TimestampMs, CompleteBackup>,
 }
 
-impl Scheduled {
+impl ScheduledBackups {
     /// Starts the task on the process that runs on `node` now.
     pub(super) fn start_on(&self, node: &SimNode, seed: u64) {
-        let Some(Running { process, broker, handle: Some(handle), .. }) = &node.running else { return };
+        let Some(NodeProcess { process, broker, handle: Some(handle), .. }) = &node.running else { return };
         let executor = Arc::new(process.clone());
         let clock = Arc::new(process.clone());
         let client = AdminClient::new(Arc::<Broker>::clone(broker), executor, clock);
@@ -59,7 +59,7 @@ impl Scheduled {
     }
 
     /// The first and the last one that began during the faults, which end at `calm_since`.
-    pub(super) fn to_restore(&self, calm_since: Micros) -> Vec<Complete> {
+    pub(super) fn to_restore(&self, calm_since: Micros) -> Vec<CompleteBackup> {
         let mut during = self.complete.values().filter(|backup| backup.period.began < calm_since).cloned();
         during.next().into_iter().chain(during.next_back()).collect()
     }
@@ -92,14 +92,16 @@ impl World {
             let Some(cluster) = cluster.filter(|_| !scheduled.complete.contains_key(&due)) else { continue };
             let began = scheduled.reached.range(due..).next().map_or(before, |(_, look)| *look);
             let period = Period { began, ended: now };
-            scheduled.complete.insert(due, Complete { name: name.to_owned(), cluster, period, masters: 0 });
+            scheduled
+                .complete
+                .insert(due, CompleteBackup { name: name.to_owned(), cluster, period, masters: 0 });
             self.trace.words(now, "backup", &format!("{name}: complete"));
-            self.coverage.note(Seen::ScheduledBackupTaken);
+            self.coverage.note(CoverageEvent::ScheduledBackupTaken);
         }
 
         let misses =
             |node: &&NodeHandle| node.archive_report().is_some_and(|own| own.missed_backup.is_some());
-        let is_late = |backup: &Complete| self.calm && backup.period.began >= self.calm_since;
+        let is_late = |backup: &CompleteBackup| self.calm && backup.period.began >= self.calm_since;
         if scheduled.complete.values().any(is_late) && !handles.iter().any(misses) {
             scheduled.has_ended.send_replace(true);
         } else {

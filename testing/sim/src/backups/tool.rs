@@ -3,10 +3,11 @@
 //! It retries as the Rust client does. Its requests take a random time, and some answers are lost.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_broker::Broker;
 use tidelog_messages::protocol::{
     Answer, Cluster, ErrorCode, ErrorReply, PendingAnswer, Request, RequestError, RequestErrorKind, Retry,
@@ -83,7 +84,7 @@ impl Tool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     async fn request(

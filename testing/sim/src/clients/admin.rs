@@ -14,7 +14,7 @@ use tidelog_wire::ids::Offset;
 use super::protocol::{Call, Request, Response};
 use super::{Client, Context, channel_name};
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::keys::Marker;
 use crate::node::CLUSTER;
 use crate::oracle::Violation;
@@ -69,19 +69,27 @@ impl Client for Admin {
                 self.at = (self.at + 1) % self.channels;
             }
             (Request::Create { channel, .. }, Response::Done) => {
-                context.coverage.note(Seen::Created);
-                context.coverage.add(Seen::CopiesAsked, u64::from(channel.replicas.is_some()));
-                context.coverage.add(Seen::Recreated, u64::from(!self.created.insert(channel.name.clone())));
+                context.coverage.note(CoverageEvent::Created);
+                context.coverage.add(CoverageEvent::CopiesAsked, u64::from(channel.replicas.is_some()));
+                context
+                    .coverage
+                    .add(CoverageEvent::Recreated, u64::from(!self.created.insert(channel.name.clone())));
             }
-            (Request::Delete { .. }, Response::Done) => context.coverage.note(Seen::Deleted),
-            (Request::AddPartitions { .. }, Response::Done) => context.coverage.note(Seen::PartitionsAdded),
-            (Request::Trim { .. }, Response::Done) => context.coverage.note(Seen::Trimmed),
+            (Request::Delete { .. }, Response::Done) => context.coverage.note(CoverageEvent::Deleted),
+            (Request::AddPartitions { .. }, Response::Done) => {
+                context.coverage.note(CoverageEvent::PartitionsAdded);
+            }
+            (Request::Trim { .. }, Response::Done) => context.coverage.note(CoverageEvent::Trimmed),
             (Request::Trim { .. }, Response::Failed(error @ BrokerError::OffsetOutOfRange { .. })) => {
                 return Err(Violation::of("acknowledged records are in the log", format!("a trim: {error}")));
             }
             (Request::Access(change), Response::Done) => {
                 let is_user = matches!(change, AccessRequest::SetUser { .. });
-                context.coverage.note(if is_user { Seen::UserSet } else { Seen::AccessChanged });
+                context.coverage.note(if is_user {
+                    CoverageEvent::UserSet
+                } else {
+                    CoverageEvent::AccessChanged
+                });
             }
             (Request::Access(change), response) if response.leader().is_some() && !context.calm => {
                 context.send(response.leader(), Request::Access(change.clone()));
@@ -125,7 +133,7 @@ impl Admin {
                 let end = context.oracles.acknowledged_durability.end(log).get();
                 let purge = context.chance.one_in(3);
                 let start = Offset(if purge { end } else { context.chance.between(0, end) });
-                context.coverage.add(Seen::Purged, u64::from(purge && end > 0));
+                context.coverage.add(CoverageEvent::Purged, u64::from(purge && end > 0));
                 context.send(leader, Request::Trim { log, start });
             }
             5 => {

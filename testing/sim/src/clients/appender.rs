@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::{
-    Acknowledged, Broker, BrokerError, ChannelRef, Later, PartitionBatch, ProducePipeline, Produced,
-    ProposeError, Setting, SettingChange,
+    AcknowledgedBatch, BoxedFuture, Broker, BrokerError, ChannelRef, PartitionBatch, ProduceOutcome,
+    ProducePipeline, ProposeError, Setting, SettingChange,
 };
 use tidelog_messages::protocol::{self, ChannelInfo, Condition};
 use tidelog_wire::batch::{Batch, ProducerStamp};
@@ -28,7 +28,7 @@ use super::batches::{Shape, conditional};
 use super::producer::{delivery_timeout, record};
 use super::protocol::{Call, ClientId, Request, Response, is_gone, leader_in};
 use super::{Client, Context};
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::Violation;
 use crate::oracle::broker::conditions::Terms;
 use crate::oracle::history::BatchName;
@@ -48,7 +48,11 @@ pub(crate) struct Attempt {
 
 impl Attempt {
     /// Proposes the batch. The returned future gives the response.
-    pub(super) async fn execute(&self, broker: &Broker, pipeline: &Arc<ProducePipeline>) -> Later<Response> {
+    pub(super) async fn execute(
+        &self,
+        broker: &Broker,
+        pipeline: &Arc<ProducePipeline>,
+    ) -> BoxedFuture<Response> {
         let log = self.terms.expectation.log;
         let records = self.batch.bytes().clone();
         if self.is_native {
@@ -56,7 +60,7 @@ impl Attempt {
             let result = broker.records().append(&request, records).await;
             return Box::pin(async move {
                 let result = Some(result.await);
-                Response::Produced(vec![Produced { log: Some(log), result, is_behind: false }])
+                Response::Produced(vec![ProduceOutcome { log: Some(log), result, is_behind: false }])
             });
         }
 
@@ -75,13 +79,13 @@ pub(super) struct Appender {
     sequences: BTreeMap<LogId, i32>,
     /// The logs in which a conflict has left that number unused.
     conflicts: BTreeSet<LogId>,
-    pending: Option<Pending>,
+    pending: Option<PendingAppend>,
     /// A log has stored one of its conditional batches after the faults.
     is_done: bool,
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingAppend {
     attempt: Attempt,
     name: BatchName,
     leader: Option<NodeId>,
@@ -137,7 +141,12 @@ impl Client for Appender {
 
 impl Appender {
     /// Makes a batch for a random log of a channel. `is_enabled`: the channel tests headers.
-    fn make(&self, channel: &ChannelInfo, is_enabled: bool, context: &mut Context<'_>) -> Option<Pending> {
+    fn make(
+        &self,
+        channel: &ChannelInfo,
+        is_enabled: bool,
+        context: &mut Context<'_>,
+    ) -> Option<PendingAppend> {
         let (log, leader) = context.any_log(Some(channel))?;
         let expectation = context.expectation(log);
         let is_in_headers = context.chance.one_in(2) && (is_enabled || !context.calm);
@@ -159,13 +168,13 @@ impl Appender {
             if is_in_headers { Condition::InHeaders } else { Condition::EndsAt(expectation.expected) };
         let is_native = context.chance.one_in(if is_in_headers { 4 } else { 2 });
         let attempt = Attempt { channel: channel.uuid, batch, condition, terms, is_native };
-        Some(Pending { attempt, name, leader, may_be_stored: false })
+        Some(PendingAppend { attempt, name, leader, may_be_stored: false })
     }
 
     /// Takes the result of an attempt. There is none if the connection has ended, or the time of the request.
     fn settle(
         &mut self,
-        result: Option<Result<Acknowledged, BrokerError>>,
+        result: Option<Result<AcknowledgedBatch, BrokerError>>,
         context: &mut Context<'_>,
     ) -> Result<(), Violation> {
         let Some(mut pending) = self.pending.take() else { return Ok(()) };
@@ -207,7 +216,7 @@ impl Appender {
             }
             Some(Err(BrokerError::UnknownProducer { .. })) => self.pending = Some(pending),
             Some(Err(error @ (BrokerError::Propose(_) | BrokerError::NotReady { .. }))) => {
-                self.pending = Some(Pending { leader: leader_in(&error), ..pending });
+                self.pending = Some(PendingAppend { leader: leader_in(&error), ..pending });
             }
             Some(Err(error)) => {
                 return Err(Violation::of("valid batches for active channels are appended", seen(&error)));
@@ -218,11 +227,11 @@ impl Appender {
 
     fn stored(
         &mut self,
-        pending: &Pending,
-        acknowledged: &Acknowledged,
+        pending: &PendingAppend,
+        acknowledged: &AcknowledgedBatch,
         context: &mut Context<'_>,
     ) -> Result<(), Violation> {
-        let Pending { attempt: Attempt { batch, terms, .. }, name, .. } = pending;
+        let PendingAppend { attempt: Attempt { batch, terms, .. }, name, .. } = pending;
         let log = terms.expectation.log;
         context.oracles.conditions.succeeded(terms, acknowledged.base_offset)?;
         context.oracles.delivery.delivered(log, *name, terms.content)?;
@@ -230,10 +239,10 @@ impl Appender {
         self.is_done = context.calm && terms.is_binding;
 
         for (seen, has_happened) in [
-            (Seen::ConditionMet, terms.is_binding),
-            (Seen::ConditionRepeated, terms.is_binding && acknowledged.duplicate),
-            (Seen::SequenceReused, self.conflicts.remove(&log)),
-            (Seen::HeaderIgnored, acknowledged.base_offset != terms.expectation.expected),
+            (CoverageEvent::ConditionMet, terms.is_binding),
+            (CoverageEvent::ConditionRepeated, terms.is_binding && acknowledged.duplicate),
+            (CoverageEvent::SequenceReused, self.conflicts.remove(&log)),
+            (CoverageEvent::HeaderIgnored, acknowledged.base_offset != terms.expectation.expected),
         ] {
             context.coverage.add(seen, u64::from(has_happened));
         }
@@ -241,7 +250,7 @@ impl Appender {
     }
 
     /// Sends a batch no more. If an attempt may store it, no other batch gets its sequence number.
-    fn give_up(&mut self, pending: &Pending) {
+    fn give_up(&mut self, pending: &PendingAppend) {
         if pending.may_be_stored {
             self.forget_id();
         }

@@ -8,7 +8,7 @@ use tidelog_wire::ids::{LogId, NodeId, Offset};
 
 use super::protocol::{Call, Request, Response, TransactionRequest};
 use super::{Client, Context};
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::Violation;
 
 /// After so many failures, the last reads leave a node out. It may have no replica of the log.
@@ -39,7 +39,7 @@ impl Client for Auditor {
         match (&call.request, response) {
             (_, Response::Offsets(found)) => {
                 context.oracles.transactions.attempts.offset_read(found.get(&0), self.least)?;
-                context.coverage.add(Seen::StagedOffsetRead, u64::from(!found.is_empty()));
+                context.coverage.add(CoverageEvent::StagedOffsetRead, u64::from(!found.is_empty()));
                 self.has_last_offset = self.left.is_some();
             }
             (Request::Transaction(TransactionRequest::ReadOffset { .. }), _) => return Ok(()),

@@ -9,7 +9,7 @@ use tidelog_wire::ids::{LogId, NodeId, Offset};
 
 use super::protocol::{Call, Request, Response, is_gone};
 use super::{Client, Context};
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::Violation;
 
 /// Number of different cursor names.
@@ -50,7 +50,11 @@ impl Client for Bookmarks {
         };
         match &response {
             Response::Done => {
-                context.coverage.note(if place.is_some() { Seen::CursorSet } else { Seen::CursorDeleted });
+                context.coverage.note(if place.is_some() {
+                    CoverageEvent::CursorSet
+                } else {
+                    CoverageEvent::CursorDeleted
+                });
                 context.oracles.cursors.confirmed(*log, name, *place);
             }
             Response::Failed(error) if is_gone(error) => self.target = None,

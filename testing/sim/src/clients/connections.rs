@@ -14,7 +14,7 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use super::protocol::{Call, ClientId, GroupRequest, Request, Response, TransactionRequest};
 use super::serve::serve;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::node::{Report, SESSION_MICROS};
 use crate::oracle::Violation;
 use crate::schedule::Micros;
@@ -208,7 +208,7 @@ impl World {
             sender
         });
         drop(connection.send(call));
-        self.coverage.add(Seen::LateRequest, u64::from(is_late));
+        self.coverage.add(CoverageEvent::LateRequest, u64::from(is_late));
     }
 
     /// A client closes the connections on which a response is overdue.
@@ -230,7 +230,7 @@ impl World {
         let delay = closed.request_arrives.0.saturating_sub(self.schedule.now().0) + unnoticed;
         self.schedule
             .after(delay, Event::Arrival(Arrival::Hangup { node: call.node, connection: closed.number }));
-        self.coverage.note(Seen::Disconnected);
+        self.coverage.note(CoverageEvent::Disconnected);
         closed.waiting.iter().try_for_each(|(call, _)| self.client_hears(call, Response::Disconnected))
     }
 }

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidelog_broker::{BrokerError, Produced};
+use tidelog_broker::{BrokerError, ProduceOutcome};
 use tidelog_messages::access::{Acl, Operation, Principal, Resource, ResourceKind};
 use tidelog_messages::protocol::AccessRequest;
 use tidelog_state::machine::TableSizes;
@@ -22,7 +22,7 @@ use super::batches::{Shape, forged, reusing};
 use super::protocol::{Call, ClientId, Request, Response, Topic, TransactionRequest};
 use super::{Client, Context};
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::Violation;
 
 /// Above the ids of all other clients.
@@ -111,10 +111,10 @@ impl Client for Intruder {
     fn hears(&mut self, call: &Call, response: Response, context: &mut Context<'_>) -> Result<(), Violation> {
         if let Response::Produced(results) = &response {
             let is_full =
-                |one: &Produced| matches!(one.result, Some(Err(BrokerError::TooManyProducers { .. })));
-            let is_stored = |one: &Produced| matches!(one.result, Some(Ok(_)));
-            context.coverage.add(Seen::ProducersFull, u64::from(results.iter().any(is_full)));
-            context.coverage.add(Seen::Forged, u64::from(results.iter().any(is_stored)));
+                |one: &ProduceOutcome| matches!(one.result, Some(Err(BrokerError::TooManyProducers { .. })));
+            let is_stored = |one: &ProduceOutcome| matches!(one.result, Some(Ok(_)));
+            context.coverage.add(CoverageEvent::ProducersFull, u64::from(results.iter().any(is_full)));
+            context.coverage.add(CoverageEvent::Forged, u64::from(results.iter().any(is_stored)));
 
             if let Request::Produce { batches, .. } = &call.request {
                 for ((_, batch), produced) in batches.iter().zip(results) {
@@ -143,7 +143,7 @@ impl Intruder {
     fn check_answer(
         &mut self,
         batch: &Bytes,
-        produced: &Produced,
+        produced: &ProduceOutcome,
         context: &mut Context<'_>,
     ) -> Result<(), Violation> {
         let (Some(log), Some(result), Some(sent)) = (produced.log, &produced.result, content_of(batch))
@@ -163,7 +163,7 @@ impl Intruder {
                 self.stored.insert((log, acknowledged.base_offset), sent);
             }
             Err(error @ BrokerError::OtherRecords { offset, .. }) => {
-                context.coverage.note(Seen::OtherRecordsRefused);
+                context.coverage.note(CoverageEvent::OtherRecordsRefused);
                 let stored = self.stored.range((log, Offset::ZERO)..=(log, *offset)).next_back();
                 let is_retry = stored.is_some_and(|((_, base), stored)| {
                     *stored == sent && *offset < base.plus(tidelog_wire::lengths::wide(stored.len()))

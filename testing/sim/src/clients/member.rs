@@ -18,7 +18,7 @@ use tidelog_wire::ids::NodeId;
 
 use super::protocol::{Call, GroupRequest, Position, Request, Response, Sender, Share};
 use super::{Client, Context};
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::node::{SESSION_MICROS, SESSION_MS};
 use crate::oracle::Violation;
 use crate::schedule::Micros;
@@ -84,7 +84,7 @@ impl Client for Member {
             (_, Response::Joined(joined)) => self.joined(joined, context.settings.partitions),
             (_, Response::Synced(assignment)) => {
                 self.phase = Phase::Stable;
-                context.coverage.note(Seen::ClassicAssigned);
+                context.coverage.note(CoverageEvent::ClassicAssigned);
                 let share = |partition: &u8| Share { topic: None, partition: i32::from(*partition) };
                 self.held = assignment.iter().map(share).collect();
                 context.oracles.membership.takes(context.id, &self.group, &self.held, context.now)?;
@@ -174,7 +174,7 @@ impl Member {
                     None
                 }
                 1 => {
-                    context.coverage.note(Seen::MemberCrashed);
+                    context.coverage.note(CoverageEvent::MemberCrashed);
                     self.leave(Phase::Away { until, has_ended: true }, context);
                     None
                 }
@@ -304,7 +304,7 @@ impl Member {
         let Some(assigned) = Share::all_in(heard) else { return Ok(()) };
         self.revoked = self.held.difference(&assigned).copied().collect();
         let new: BTreeSet<Share> = assigned.difference(&self.held).copied().collect();
-        context.coverage.add(Seen::ConsumerAssigned, u64::from(!new.is_empty()));
+        context.coverage.add(CoverageEvent::ConsumerAssigned, u64::from(!new.is_empty()));
         self.is_known = new.is_empty();
         self.held.extend(&new);
         context.oracles.membership.takes(context.id, &self.group, &new, context.now)
@@ -326,7 +326,7 @@ impl Member {
                 self.resign(Phase::Joining, context);
             }
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION => {
-                context.coverage.note(Seen::MemberExpelled);
+                context.coverage.note(CoverageEvent::MemberExpelled);
                 self.resign(Phase::Joining, context);
                 if self.protocol == Protocol::Classic {
                     self.sender.member_id.clear();

@@ -14,7 +14,7 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits};
 use super::batches::{TIME_MS, key};
 use super::protocol::{Call, ClientId, Request, Response};
 use super::{Client, Context};
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::Violation;
 use crate::oracle::broker::conditions::Expectation;
 use crate::schedule::Micros;
@@ -101,7 +101,7 @@ impl Client for Poster {
 
     fn hears(&mut self, _: &Call, response: Response, context: &mut Context<'_>) -> Result<(), Violation> {
         if let Response::Posted(appended) = &response {
-            context.coverage.add(Seen::KeyRepeated, u64::from(appended.duplicate));
+            context.coverage.add(CoverageEvent::KeyRepeated, u64::from(appended.duplicate));
         } else if let Response::Channel(Some(channel)) = response
             && !context.calm
         {

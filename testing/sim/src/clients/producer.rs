@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use tidelog_broker::{Acknowledged, BrokerError, Produced, ProposeError};
+use tidelog_broker::{AcknowledgedBatch, BrokerError, ProduceOutcome, ProposeError};
 use tidelog_messages::protocol::{ChannelInfo, ChannelState};
 use tidelog_wire::batch::{Batch, HEADER_BYTES, ProducerStamp};
 use tidelog_wire::ids::{LogId, NodeId, ProducerId};
@@ -22,10 +22,10 @@ use super::intruder::NextBatch;
 use super::protocol::{Call, Request, Response, Topic, is_gone, leader_in};
 use super::{Client, Context};
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::keys::{CONTROL, contains};
-use crate::oracle::acknowledged_durability::Stands;
-use crate::oracle::history::{BatchName, Read};
+use crate::oracle::acknowledged_durability::BatchPlacement;
+use crate::oracle::history::{BatchName, ReadBatch};
 use crate::oracle::{Oracles, Violation};
 use crate::schedule::Micros;
 use crate::settings::Settings;
@@ -75,7 +75,7 @@ struct Queue {
     leader: Option<NodeId>,
     next_sequence: i32,
     /// Those that are not delivered yet, oldest first.
-    batches: VecDeque<Pending>,
+    batches: VecDeque<PendingBatch>,
     /// After a failure: nothing is sent before this time, and while a batch is in flight.
     resumes: Option<Micros>,
     /// The log of its last acknowledged batch, when that was made, and when the answer arrived.
@@ -83,7 +83,7 @@ struct Queue {
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingBatch {
     batch: Batch,
     name: BatchName,
     made: Micros,
@@ -206,14 +206,14 @@ impl Producer {
         self.queues.values_mut().for_each(|queue| *queue = Queue::default());
         self.id = None;
         self.needs_metadata = true;
-        context.coverage.note(Seen::GivenUp);
+        context.coverage.note(CoverageEvent::GivenUp);
     }
 
     /// A delivery time is beyond the retention of the channel, at least by the time of the leader.
     fn give_up_delays(&mut self, context: &mut Context<'_>) {
         self.give_up(context);
         self.delays_from = context.now.after(2_000_000);
-        context.coverage.note(Seen::DelayRefused);
+        context.coverage.note(CoverageEvent::DelayRefused);
     }
 
     fn update(&mut self, channel: &ChannelInfo) {
@@ -249,7 +249,13 @@ impl Producer {
             queue.next_sequence += batch.count().cast_signed();
             let name = BatchName { producer, sequence };
             let made = context.now;
-            queue.batches.push_back(Pending { batch, name, made, state: State::New, may_be_stored: false });
+            queue.batches.push_back(PendingBatch {
+                batch,
+                name,
+                made,
+                state: State::New,
+                may_be_stored: false,
+            });
         }
     }
 
@@ -273,7 +279,7 @@ impl Producer {
                     break;
                 }
 
-                context.coverage.add(Seen::WideProduce, u64::from(batches.len() > 1));
+                context.coverage.add(CoverageEvent::WideProduce, u64::from(batches.len() > 1));
                 context.send(Some(node), Request::Produce { topic: topic.clone(), batches });
             }
         }
@@ -284,13 +290,13 @@ impl Producer {
         &mut self,
         partition: u32,
         bytes: &Bytes,
-        produced: Option<Produced>,
+        produced: Option<ProduceOutcome>,
         context: &mut Context<'_>,
     ) -> Result<(), Violation> {
         let Some(queue) = self.queues.get_mut(&partition) else { return Ok(()) };
         // It may be delivered already, or given up.
         let is_it =
-            |pending: &Pending| pending.batch.bytes().get(..HEADER_BYTES) == bytes.get(..HEADER_BYTES);
+            |pending: &PendingBatch| pending.batch.bytes().get(..HEADER_BYTES) == bytes.get(..HEADER_BYTES);
         let Some(place) = queue.batches.iter().position(is_it) else {
             return Ok(());
         };
@@ -341,17 +347,17 @@ impl Producer {
                 return Err(Violation::of("a log remembers a producer while it may retry", seen()));
             }
             Some(BrokerError::OutOfOrderSequence { .. } | BrokerError::UnknownProducer { .. }) => {
-                context.coverage.note(Seen::OutOfOrder);
+                context.coverage.note(CoverageEvent::OutOfOrder);
             }
             Some(BrokerError::CorruptBatch { .. }) if pending.batch.bytes() != bytes => {
-                context.coverage.note(Seen::CorruptRefused);
+                context.coverage.note(CoverageEvent::CorruptRefused);
             }
-            Some(BrokerError::TooManyProducers { .. }) => context.coverage.note(Seen::ProducersFull),
+            Some(BrokerError::TooManyProducers { .. }) => context.coverage.note(CoverageEvent::ProducersFull),
             Some(BrokerError::InvalidDeliveryTime { .. }) if context.settings.kept.age_ms.is_some() => {
                 self.give_up_delays(context);
             }
             Some(error) if is_gone(error) => {
-                context.coverage.note(Seen::ClosedRefused);
+                context.coverage.note(CoverageEvent::ClosedRefused);
                 self.needs_metadata = true;
             }
             None | Some(BrokerError::Propose(_) | BrokerError::NotReady { .. }) => {
@@ -370,15 +376,17 @@ impl Queue {
         &mut self,
         place: usize,
         log: LogId,
-        acknowledged: &Acknowledged,
+        acknowledged: &AcknowledgedBatch,
         context: &mut Context<'_>,
     ) -> Result<(), Violation> {
-        let delivered: Vec<Pending> = self.batches.drain(..=place).collect();
+        let delivered: Vec<PendingBatch> = self.batches.drain(..=place).collect();
         for pending in &delivered {
             context.oracles.delivery.delivered(log, pending.name, xxh3_64(pending.batch.chain_input()))?;
         }
 
-        let Some(Pending { batch, name, made, may_be_stored, .. }) = delivered.last() else { return Ok(()) };
+        let Some(PendingBatch { batch, name, made, may_be_stored, .. }) = delivered.last() else {
+            return Ok(());
+        };
         if acknowledged.duplicate && !may_be_stored {
             let seen =
                 format!("log {log}: all earlier attempts of {name:?} had failed, but {acknowledged:?}");
@@ -386,7 +394,7 @@ impl Queue {
         }
 
         self.last_stored = Some((log, *made, context.now));
-        context.coverage.add(Seen::Duplicate, u64::from(acknowledged.duplicate));
+        context.coverage.add(CoverageEvent::Duplicate, u64::from(acknowledged.duplicate));
         record(log, *name, xxh3_64(batch.chain_input()), acknowledged, context.oracles)
     }
 }
@@ -401,14 +409,20 @@ pub(super) fn record(
     log: LogId,
     name: BatchName,
     content: u64,
-    acknowledged: &Acknowledged,
+    acknowledged: &AcknowledgedBatch,
     oracles: &mut Oracles,
 ) -> Result<(), Violation> {
     let first = acknowledged.base_offset;
     let last = acknowledged.last_offset;
-    let read = Read { first, last, name: Some(name), step: None, content, hash: content, is_whole: true };
+    let read =
+        ReadBatch { first, last, name: Some(name), step: None, content, hash: content, is_whole: true };
     oracles.exactly_once.stands(log, &read)?;
     oracles.chain_agreement.is(log, last.plus(1), acknowledged.chain, || "an acknowledgement".to_owned())?;
     oracles.high_watermark.told(log, last.plus(1));
-    oracles.acknowledged_durability.acknowledged(log, name, Stands { first, last, content }, &oracles.history)
+    oracles.acknowledged_durability.acknowledged(
+        log,
+        name,
+        BatchPlacement { first, last, content },
+        &oracles.history,
+    )
 }

@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidelog_broker::{AppendedRecords, BrokerError, Fetched, Produced, Protocol, Setting, SettingChange};
+use tidelog_broker::{
+    AppendedRecords, BrokerError, FetchedBatches, ProduceOutcome, Protocol, Setting, SettingChange,
+};
 use tidelog_messages::kafka::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, ErrorCode, JoinGroupRequest,
     JoinGroupResponse, SyncGroupRequest,
 };
 use tidelog_messages::protocol::{
-    AccessRequest, AcknowledgeType, Acknowledgement, Acquired, ChannelInfo, DeadLetterAction, DeadLetterInfo,
-    FailureReport, NewChannel, Settled, ShareGroupInfo, TakeRequest,
+    AccessRequest, AcknowledgeType, Acknowledgement, AcquiredRange, ChannelInfo, DeadLetterAction,
+    DeadLetterInfo, FailureReport, NewChannel, Settled, ShareGroupInfo, TakeRequest,
 };
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, ProducerEpoch, ProducerId};
@@ -166,7 +168,7 @@ pub(crate) fn kinds_of(ranges: &[Acknowledgement]) -> Vec<(Offset, AcknowledgeTy
 pub struct Delivery {
     /// `None` for a session.
     pub(crate) token: Option<u64>,
-    pub(crate) logs: Vec<Handed>,
+    pub(crate) logs: Vec<LockedRecords>,
     /// The errors of other logs.
     pub(crate) errors: Vec<BrokerError>,
     /// Whether a quorum has the acknowledgements of the request.
@@ -177,13 +179,13 @@ pub struct Delivery {
 
 /// The records of one log that a take has locked.
 #[derive(Debug)]
-pub(crate) struct Handed {
+pub(crate) struct LockedRecords {
     pub(crate) log: LogId,
-    pub(crate) acquired: Vec<Acquired>,
+    pub(crate) acquired: Vec<AcquiredRange>,
     pub(crate) batches: Vec<Bytes>,
 }
 
-impl Handed {
+impl LockedRecords {
     /// Each offset with its number of deliveries.
     pub(crate) fn offsets(&self) -> impl Iterator<Item = (Offset, u32)> {
         self.acquired.iter().flat_map(|range| {
@@ -318,11 +320,11 @@ pub enum Response {
     /// The id and the epoch with which a transactional producer continues.
     Run(ProducerEpoch),
     /// A result for each batch.
-    Produced(Vec<Produced>),
+    Produced(Vec<ProduceOutcome>),
     /// The places of the records of a request with an idempotency key.
     Posted(AppendedRecords),
     /// The batches from this offset on.
-    Fetched(Offset, Fetched),
+    Fetched(Offset, FetchedBatches),
     /// The coordinator of a group.
     Coordinator(NodeId),
     /// A member of a classic group has joined, or must do so with a new id.

@@ -15,7 +15,7 @@ use tidelog_wire::ids::{LogId, Offset};
 
 use super::protocol::{Call, QueueRequest, Request, Response, channel_name};
 use super::{Client, Context};
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::Violation;
 use crate::settings::{DEAD_LETTERS, ShareGroup};
 
@@ -171,9 +171,9 @@ impl QueueAdmin {
 
     fn compare(&mut self, found: &ShareGroupInfo, context: &mut Context<'_>) {
         let is_stuck = |queue: &QueueInfo| queue.dead > 0 && queue.trouble.is_some();
-        context.coverage.add(Seen::LettersWaited, u64::from(found.queues.iter().any(is_stuck)));
+        context.coverage.add(CoverageEvent::LettersWaited, u64::from(found.queues.iter().any(is_stuck)));
         let has_unclaimed = found.queues.iter().any(|queue| queue.unclaimed.is_some());
-        context.coverage.add(Seen::RecordUnclaimed, u64::from(has_unclaimed));
+        context.coverage.add(CoverageEvent::RecordUnclaimed, u64::from(has_unclaimed));
 
         let with_dead = found.queues.iter().filter(|queue| queue.dead + queue.dead_letters > 0);
         self.with_dead = with_dead.map(|queue| (queue.log, queue.start)).collect();

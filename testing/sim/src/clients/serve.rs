@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, ClientInfo, ConsumerGroups, Isolation, JoinOptions, Later, Meter,
+    BoxedFuture, Broker, BrokerError, ChannelRef, ClientInfo, ConsumerGroups, Isolation, JoinOptions, Meter,
     OffsetQuery, PartitionBatch, Principal, ProducePipeline, ResponseBudget, TransactionSession,
 };
 use tidelog_messages::access::Operation;
@@ -135,7 +135,7 @@ async fn produce(
     pipeline: &Arc<ProducePipeline>,
     topic: &Topic,
     batches: &[(u32, Bytes)],
-) -> Later<Response> {
+) -> BoxedFuture<Response> {
     let channel = match topic {
         Topic::Name(name) => ChannelRef::Name(name),
         Topic::Id(uuid, _) => ChannelRef::Uuid(*uuid),
@@ -224,9 +224,9 @@ async fn execute(
 
 /// Responses are small here.
 #[derive(Debug)]
-pub struct Unlimited;
+pub struct UnlimitedBudget;
 
-impl ResponseBudget for Unlimited {
+impl ResponseBudget for UnlimitedBudget {
     async fn grow(&mut self, _: usize) {}
 
     fn shrink(&mut self, _: usize) {}
@@ -252,7 +252,7 @@ async fn fetch(
         any_replica,
         isolation,
     };
-    Ok(Response::Fetched(offset, broker.records().fetch(&request, &mut Unlimited).await?))
+    Ok(Response::Fetched(offset, broker.records().fetch(&request, &mut UnlimitedBudget).await?))
 }
 
 async fn of_group(

@@ -3,15 +3,16 @@
 //! As with Kafka's clients, a connection has at most one session, which ends with it. Native workers have none.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_broker::{Broker, BrokerError, TakeLimits, WorkQueues, Worker};
 use tidelog_messages::protocol::TakeRequest;
 use tidelog_wire::ids::LogId;
 
-use super::protocol::{ClientId, Delivery, Handed, QueueRequest, Response, ranges_of};
-use super::serve::Unlimited;
+use super::protocol::{ClientId, Delivery, LockedRecords, QueueRequest, Response, ranges_of};
+use super::serve::UnlimitedBudget;
 
 /// Most dead letters of a list. An entry that retries them fits a node with little memory.
 const LISTED_MAX: u32 = 6;
@@ -22,7 +23,7 @@ pub(super) struct ShareSession(Mutex<Option<Arc<Worker>>>);
 
 impl ShareSession {
     fn current(&self) -> MutexGuard<'_, Option<Arc<Worker>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn open(
@@ -80,7 +81,7 @@ pub(super) async fn execute(
 }
 
 async fn take_native(queues: WorkQueues<'_>, request: &TakeRequest) -> Result<Response, BrokerError> {
-    let (taken, batches) = queues.take_native(request, &mut Unlimited).await?;
+    let (taken, batches) = queues.take_native(request, &mut UnlimitedBudget).await?;
     let mut batches = batches.into_iter();
     let mut logs = Vec::new();
     for log in taken.logs {
@@ -92,7 +93,7 @@ async fn take_native(queues: WorkQueues<'_>, request: &TakeRequest) -> Result<Re
             left = left.saturating_sub(batch.len());
             own.push(batch);
         }
-        logs.push(Handed { log: log.log, acquired: log.acquired, batches: own });
+        logs.push(LockedRecords { log: log.log, acquired: log.acquired, batches: own });
     }
 
     let token = Some(taken.holder);
@@ -128,7 +129,7 @@ async fn take(
         ));
     }
 
-    let taken = queues.take(group, worker, logs, limits, pending, &mut Unlimited).await?;
+    let taken = queues.take(group, worker, logs, limits, pending, &mut UnlimitedBudget).await?;
     let mut delivery = Delivery { is_acknowledged: true, ..Delivery::default() };
     for result in acknowledging {
         delivery.is_acknowledged &= result.await.is_ok();
@@ -138,7 +139,11 @@ async fn take(
         match result {
             Ok(acquired) => {
                 delivery.jobs_max = delivery.jobs_max.or(acquired.jobs_max.map(u32::from));
-                delivery.logs.push(Handed { log, acquired: acquired.ranges, batches: acquired.batches });
+                delivery.logs.push(LockedRecords {
+                    log,
+                    acquired: acquired.ranges,
+                    batches: acquired.batches,
+                });
             }
             Err(error) => delivery.errors.push(error),
         }

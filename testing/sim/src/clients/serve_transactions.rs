@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, InTransaction, Later, PartitionBatch, ProducePipeline,
+    BoxedFuture, Broker, BrokerError, ChannelRef, PartitionBatch, ProducePipeline, TransactionContext,
     TransactionSession,
 };
 use tidelog_messages::kafka::{
@@ -21,7 +21,7 @@ pub(super) async fn produce(
     pipeline: &Arc<ProducePipeline>,
     writer: &Writer,
     writes: &[Write],
-) -> Later<Response> {
+) -> BoxedFuture<Response> {
     let batch = |write: &Write| PartitionBatch {
         channel: ChannelRef::Uuid(write.channel),
         partition: write.log.partition.get().cast_signed(),
@@ -34,7 +34,7 @@ pub(super) async fn produce(
         pipeline.client_reuses_sequences();
     }
 
-    let transaction = InTransaction { id: &writer.id, protocol: writer.protocol };
+    let transaction = TransactionContext { id: &writer.id, protocol: writer.protocol };
     let batches = writes.iter().map(batch).collect();
     let produced = pipeline.produce(Some(transaction), batches, Duration::MAX).await;
     Box::pin(async move { Response::Produced(produced.await) })

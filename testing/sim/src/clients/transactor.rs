@@ -28,7 +28,7 @@ use super::protocol::{
 };
 use super::{Client, Context, channel_name};
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::Violation;
 use crate::oracle::transactions::attempts::{AttemptId, NO_OFFSET};
 use crate::schedule::Micros;
@@ -443,7 +443,7 @@ impl Transactor {
                 self.retry(step, context);
             }
             Response::Failed(BrokerError::Transaction(Refusal::OtherOpen { .. } | Refusal::FollowsAbort)) => {
-                context.coverage.note(Seen::RepetitionDemanded);
+                context.coverage.note(CoverageEvent::RepetitionDemanded);
                 self.retry(step, context);
             }
             Response::Failed(
@@ -465,7 +465,7 @@ impl Transactor {
                 BrokerError::Transaction(Refusal::Fenced) | BrokerError::ProducerFenced { .. },
             )
             | Response::Refused(ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::PRODUCER_FENCED) => {
-                context.coverage.note(Seen::ZombieRefused);
+                context.coverage.note(CoverageEvent::ZombieRefused);
                 match step {
                     Step::Init | Step::End(TransactionEnd::Aborted) => self.restart(context),
                     _ => self.recover(),
@@ -482,7 +482,7 @@ impl Transactor {
             | Response::Refused(ErrorCode::INVALID_PRODUCER_ID_MAPPING)
                 if TableSizes::current() != TableSizes::REAL =>
             {
-                context.coverage.note(Seen::IdEvicted);
+                context.coverage.note(CoverageEvent::IdEvicted);
                 self.steps = [Step::Init].into();
             }
             Response::Failed(BrokerError::InvalidDeliveryTime { .. })

@@ -203,7 +203,7 @@ impl Worker {
             _ if self.has_sessions || job.attempts == ATTEMPTS_MAX => return,
             _ => {
                 job.node = response.leader();
-                job.attempts = job.attempts + 1;
+                job.attempts += 1;
                 context.chance.between(5_000, 80_000)
             }
         };

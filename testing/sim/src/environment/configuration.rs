@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_archive::{Answer, ObjectError, ObjectInfo, Objects};
+use tidelog_archive::{ObjectError, ObjectFuture, ObjectInfo, Objects};
 use tidelog_broker::{LocalSettings, Section};
 use tidelog_messages::protocol::{UsedSetting, ValueSource};
 use tidelog_node::runtime::ArchiveConfig;
@@ -96,7 +96,7 @@ impl LocalSettings for Configuration {
             "" => return Ok(None),
             STORE | ALIAS => Arc::<Store>::clone(&self.store),
             SECOND => Arc::clone(&self.store.second),
-            _ => Arc::new(Unreachable),
+            _ => Arc::new(UnreachableStore),
         }))
     }
 
@@ -119,26 +119,26 @@ impl LocalSettings for Configuration {
 }
 
 #[derive(Debug)]
-struct Unreachable;
+struct UnreachableStore;
 
-fn refused<'a, T: Send + 'a>(name: &str) -> Answer<'a, T> {
+fn refused<'a, T: Send + 'a>(name: &str) -> ObjectFuture<'a, T> {
     Box::pin(ready(Err(ObjectError::Unavailable { object: name.to_owned(), said: "no route".to_owned() })))
 }
 
-impl Objects for Unreachable {
-    fn put<'a>(&'a self, name: &'a str, _: Bytes) -> Answer<'a, ()> {
+impl Objects for UnreachableStore {
+    fn put<'a>(&'a self, name: &'a str, _: Bytes) -> ObjectFuture<'a, ()> {
         refused(name)
     }
 
-    fn get<'a>(&'a self, name: &'a str, _: u64) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, _: u64) -> ObjectFuture<'a, Bytes> {
         refused(name)
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
         refused(prefix)
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         refused(name)
     }
 }

@@ -19,10 +19,11 @@ mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_consensus::transport::{
-    Connector, Directory, Identity, LinkFacts, Network, Receivers, Seen, TransportError, judge,
+    Connector, Directory, Identity, LinkFacts, Network, NodeStart, Receivers, TransportError, judge,
 };
 use tidelog_node::runtime::Executor;
 use tidelog_wire::ids::NodeId;
@@ -85,7 +86,7 @@ struct End {
     receivers: Receivers,
     directory: Directory,
     /// The last start of each peer that this process accepted as a member.
-    seen: BTreeMap<NodeId, Seen>,
+    seen: BTreeMap<NodeId, NodeStart>,
     /// What this node knows about each connected peer.
     peers: BTreeMap<NodeId, Peer>,
 }
@@ -209,7 +210,7 @@ impl Links {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Connects nodes that can reach each other, and ends connections that were silent for too long.

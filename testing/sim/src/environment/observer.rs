@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidelog_consensus::core::{
-    Answer, Committed, Compaction, Effects, FetchSnapshot, GroupStatus, Halt, Input, LeaderChange, NodeCore,
-    Outgoing, Persist, Refusal, Token,
+    Answer, CommittedEntry, Compaction, Effects, GroupStatus, Halt, Input, LeaderChange, NodeCore,
+    OutgoingMessage, PersistTask, Refusal, SnapshotFetch, Token,
 };
 use tidelog_node::runtime::Observer;
 use tidelog_state::outcome::Outcome;
@@ -27,11 +27,11 @@ pub struct Demands {
     /// Number of inputs.
     pub inputs: u64,
     /// Messages to send.
-    pub sends: Vec<Outgoing>,
+    pub sends: Vec<OutgoingMessage>,
     /// Data to persist.
-    pub persists: Vec<Persist>,
+    pub persists: Vec<PersistTask>,
     /// Committed entries, by group.
-    pub committed: Vec<CommittedHere>,
+    pub committed: Vec<CommittedEntries>,
     /// The entries that linearizable reads must wait for.
     pub read_indexes: Vec<(Token, RaftIndex)>,
     /// Changes of leadership.
@@ -43,14 +43,14 @@ pub struct Demands {
     /// Log prefixes to drop.
     pub compactions: Vec<Compaction>,
     /// Snapshots to fetch.
-    pub fetches: Vec<FetchSnapshot>,
+    pub fetches: Vec<SnapshotFetch>,
     /// Groups that no longer need a staged snapshot.
     pub abandoned: Vec<GroupId>,
 }
 
 /// Entries that a node knows to be committed.
 #[derive(Clone, Debug)]
-pub struct CommittedHere {
+pub struct CommittedEntries {
     /// Their group.
     pub group: GroupId,
     /// The term of the node's replica.
@@ -112,7 +112,7 @@ impl Observer for Steps {
         let committed = effects.applies.iter().map(|task| {
             let entries = task.entries.iter().map(|entry| (entry.index, entry.term)).collect();
             let term = status(task.group).map(|status| status.term).unwrap_or_default();
-            CommittedHere { group: task.group, term, entries }
+            CommittedEntries { group: task.group, term, entries }
         });
         let halts = effects
             .halts
@@ -138,7 +138,7 @@ impl Observer for Steps {
         })));
     }
 
-    fn applies(&self, group: GroupId, entries: &[Committed], outcomes: &[(Option<Token>, Outcome)]) {
+    fn applies(&self, group: GroupId, entries: &[CommittedEntry], outcomes: &[(Option<Token>, Outcome)]) {
         let outcomes = outcomes.iter().map(|(_, outcome)| outcome.clone()).collect();
         self.process.report(Report::Applies { group, entries: entries.to_vec(), outcomes });
     }

@@ -15,11 +15,12 @@ mod process;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_node::runtime::{Job, NextStep, NodeThread};
 use tidelog_wire::ids::TimestampMs;
 
@@ -65,7 +66,7 @@ struct State {
     last_number: u64,
     /// Whether a task runs now, not a thread.
     in_task: bool,
-    processes: BTreeMap<u64, Running>,
+    processes: BTreeMap<u64, LiveProcess>,
     /// Processes whose threads may have new work.
     stirred: BTreeSet<u64>,
     tasks: BTreeMap<u64, Task>,
@@ -81,7 +82,7 @@ struct State {
 
 /// A process that was not killed.
 #[derive(Debug, Default)]
-struct Running {
+struct LiveProcess {
     paused_until: Duration,
     slow_until: Duration,
     /// With slow processors, when its last pause ends, and when the next one begins. Its connections stay.
@@ -89,7 +90,7 @@ struct Running {
     runs_until: Duration,
 }
 
-impl Running {
+impl LiveProcess {
     fn continues_at(&self) -> Duration {
         self.paused_until.max(self.starved_until)
     }
@@ -105,7 +106,7 @@ struct Task {
 struct Thread {
     body: Box<dyn NodeThread>,
     name: &'static str,
-    waits_for: WaitsFor,
+    waits_for: Resource,
     hangs_until: Duration,
     /// When it makes its next step.
     due: Duration,
@@ -116,7 +117,7 @@ struct Thread {
 
 /// What a thread waits for before it does new work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WaitsFor {
+enum Resource {
     Processor,
     Disk,
 }
@@ -145,10 +146,6 @@ impl<R> fmt::Debug for Processes<R> {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl State {
     fn number(&mut self) -> u64 {
         self.last_number = self.last_number.saturating_add(1);
@@ -156,16 +153,16 @@ impl State {
     }
 
     fn paused_until(&self, process: u64) -> Duration {
-        self.processes.get(&process).map_or(Duration::ZERO, Running::continues_at)
+        self.processes.get(&process).map_or(Duration::ZERO, LiveProcess::continues_at)
     }
 
     /// A random time that a thread or a blocking task of this process waits.
-    fn delay(&mut self, process: u64, waits_for: WaitsFor) -> Duration {
+    fn delay(&mut self, process: u64, waits_for: Resource) -> Duration {
         let slow = self.processes.get(&process).is_some_and(|running| running.slow_until > self.now);
         let usual = match waits_for {
-            WaitsFor::Processor => PROCESSOR_MICROS,
-            WaitsFor::Disk if slow => self.disk_micros.saturating_mul(SLOW),
-            WaitsFor::Disk => self.disk_micros,
+            Resource::Processor => PROCESSOR_MICROS,
+            Resource::Disk if slow => self.disk_micros.saturating_mul(SLOW),
+            Resource::Disk => self.disk_micros,
         };
         Duration::from_micros(self.chance.duration(usual))
     }
@@ -183,7 +180,7 @@ impl State {
         }
         for (process, number, waits_for) in woken {
             let due = self.now.saturating_add(self.delay(process, waits_for));
-            if let (Some(Slowness::Disks { micros }), WaitsFor::Disk) = (self.slowness, waits_for) {
+            if let (Some(Slowness::Disks { micros }), Resource::Disk) = (self.slowness, waits_for) {
                 let write = Duration::from_micros(self.chance.between(micros * 9 / 10, micros * 11 / 10));
                 if let Some(thread) = self.threads.get_mut(&(process, number)) {
                     thread.hangs_until = thread.hangs_until.max(self.now.saturating_add(write));
@@ -264,7 +261,7 @@ impl<R: Send + 'static> Processes<R> {
     /// The current virtual time.
     #[must_use]
     pub fn now(&self) -> Micros {
-        Micros(u64::try_from(locked(&self.state).now.as_micros()).unwrap_or(u64::MAX))
+        Micros(u64::try_from(self.state.lock().now.as_micros()).unwrap_or(u64::MAX))
     }
 
     /// The time that a correct clock shows.
@@ -276,9 +273,9 @@ impl<R: Send + 'static> Processes<R> {
 
     /// Starts a process without tasks and threads. Its clock is ahead by `ahead_ms`, which may change.
     pub fn begin(self: &Arc<Self>, ahead_ms: Arc<AtomicI64>) -> Process<R> {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let number = state.number();
-        state.processes.insert(number, Running::default());
+        state.processes.insert(number, LiveProcess::default());
         Process { processes: Arc::clone(self), number, ahead_ms }
     }
 
@@ -287,12 +284,12 @@ impl<R: Send + 'static> Processes<R> {
     pub fn run(&self, until: Micros) -> Vec<(u64, R)> {
         let until = Duration::from_micros(until.0);
         loop {
-            let reports = std::mem::take(&mut *locked(&self.reports));
+            let reports = std::mem::take(&mut *self.reports.lock());
             if !reports.is_empty() {
                 return reports;
             }
 
-            let ready = locked(&self.ready).pop_first();
+            let ready = self.ready.lock().pop_first();
             match ready {
                 Some(number) => self.run_task(number),
                 None if self.step_thread() => {}
@@ -303,12 +300,12 @@ impl<R: Send + 'static> Processes<R> {
     }
 
     fn run_task(&self, number: u64) {
-        let mut guard = locked(&self.state);
+        let mut guard = self.state.lock();
         let state = &mut *guard;
         let Some(task) = state.tasks.get_mut(&number) else { return };
         let process = task.process;
         let waker = task.waker.clone();
-        let paused_until = state.processes.get(&process).map_or(Duration::ZERO, Running::continues_at);
+        let paused_until = state.processes.get(&process).map_or(Duration::ZERO, LiveProcess::continues_at);
         if paused_until > state.now {
             state.timers.insert((paused_until, number), waker);
             return;
@@ -319,7 +316,7 @@ impl<R: Send + 'static> Processes<R> {
         drop(guard);
 
         let polled = job.as_mut().poll(&mut Context::from_waker(&waker));
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.in_task = false;
         // A process that was killed meanwhile is gone.
         if state.processes.contains_key(&process) {
@@ -339,14 +336,14 @@ impl<R: Send + 'static> Processes<R> {
 
     /// Lets the thread that is due first make one step. Returns whether there was one.
     fn step_thread(&self) -> bool {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.notice_work();
         let Some((process, number, mut thread)) = state.take_due() else { return false };
         drop(state);
         thread.has_work = false;
 
         let next = thread.body.step();
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let now = state.now;
         if !state.processes.contains_key(&process) {
             return true;
@@ -360,7 +357,7 @@ impl<R: Send + 'static> Processes<R> {
             NextStep::Never => {
                 drop(state);
                 drop(thread.body);
-                let mut end = locked(&thread.end);
+                let mut end = thread.end.lock();
                 end.is_over = true;
                 end.waker.take().inspect(Waker::wake_by_ref);
                 return true;
@@ -373,7 +370,7 @@ impl<R: Send + 'static> Processes<R> {
     /// Continues at the time of the next timer or step, but not after `until`. Returns whether there
     /// is something to do before that.
     fn pass_time(&self, until: Duration) -> bool {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let next = state.next().filter(|next| *next < until);
         let Some(next) = next else {
             state.now = state.now.max(until);
@@ -394,7 +391,7 @@ impl<R: Send + 'static> Processes<R> {
 
     /// Stops a process for a while. It continues as if no time had passed.
     pub fn pause(&self, process: u64, micros: u64) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let until = state.now.saturating_add(Duration::from_micros(micros));
         if let Some(running) = state.processes.get_mut(&process) {
             running.paused_until = until;
@@ -403,7 +400,7 @@ impl<R: Send + 'static> Processes<R> {
 
     /// Lets one thread of a process do nothing for a while, as if it waited for its disk.
     pub fn hang(&self, process: u64, name: &str, micros: u64) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let until = state.now.saturating_add(Duration::from_micros(micros));
         for (_, thread) in state.threads.range_mut((process, 0)..=(process, u64::MAX)) {
             if thread.name == name {
@@ -414,7 +411,7 @@ impl<R: Send + 'static> Processes<R> {
 
     /// Makes the disk of a process slow for a while.
     pub fn slow_disk(&self, process: u64, micros: u64) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let until = state.now.saturating_add(Duration::from_micros(micros));
         if let Some(running) = state.processes.get_mut(&process) {
             running.slow_until = until;
@@ -423,16 +420,16 @@ impl<R: Send + 'static> Processes<R> {
 
     /// Makes all machines slow until [`Processes::calm_down`], also those that start later.
     pub fn slow_down(&self, slowness: Slowness) {
-        locked(&self.state).slowness = Some(slowness);
+        self.state.lock().slowness = Some(slowness);
     }
 
     /// Ends all pauses. From now on, a sync usually takes `disk_micros` on every disk.
     pub fn calm_down(&self, disk_micros: u64) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.disk_micros = disk_micros;
         state.slowness = None;
         for running in state.processes.values_mut() {
-            *running = Running::default();
+            *running = LiveProcess::default();
         }
         for thread in state.threads.values_mut() {
             thread.hangs_until = Duration::ZERO;
@@ -442,7 +439,7 @@ impl<R: Send + 'static> Processes<R> {
     /// Ends a process at once.
     #[must_use = "drop it after the disk of the process has crashed"]
     pub fn kill(&self, process: u64) -> Remains {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.processes.remove(&process);
         let tasks = state.tasks.extract_if(.., |_, task| task.process == process);
         let tasks = tasks.map(|(_, task)| task).collect();
@@ -450,23 +447,23 @@ impl<R: Send + 'static> Processes<R> {
         let threads = threads.map(|(_, thread)| thread).collect();
         state.steps.retain(|(_, of, _)| *of != process);
         drop(state);
-        locked(&self.reports).retain(|(from, _)| *from != process);
+        self.reports.lock().retain(|(from, _)| *from != process);
         Remains { _tasks: tasks, _threads: threads }
     }
 }
 
 /// Makes a task ready.
-struct Ready {
+struct TaskWaker {
     number: u64,
     ready: Arc<Mutex<BTreeSet<u64>>>,
 }
 
-impl Wake for Ready {
+impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        locked(&self.ready).insert(self.number);
+        self.ready.lock().insert(self.number);
     }
 }

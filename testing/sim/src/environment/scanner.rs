@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_engine::encryption::key_file;
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{DirEntry, DirectoryLock, File, FileFacts, OpenMode, Position, Storage};
@@ -24,10 +25,10 @@ use crate::oracle::segments::intact_batches;
 
 /// What the disks and the store of one cluster have received.
 #[derive(Debug, Default)]
-pub(crate) struct Scanner(Mutex<Found>);
+pub(crate) struct Scanner(Mutex<ScanFindings>);
 
 #[derive(Debug, Default)]
-struct Found {
+struct ScanFindings {
     /// The first one.
     violation: Option<Violation>,
     has_control: bool,
@@ -35,7 +36,7 @@ struct Found {
     archived: BTreeSet<KeyId>,
 }
 
-impl Found {
+impl ScanFindings {
     fn search(&mut self, bytes: &[u8], place: impl FnOnce() -> String) {
         self.has_control = self.has_control || contains(bytes, CONTROL);
         if contains(bytes, MARKER) {
@@ -46,8 +47,8 @@ impl Found {
 }
 
 impl Scanner {
-    fn found(&self) -> MutexGuard<'_, Found> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn found(&self) -> MutexGuard<'_, ScanFindings> {
+        self.0.lock()
     }
 
     /// The disk of `owner`, with all writes passing this scanner.

@@ -5,12 +5,13 @@
 use std::future::{Future, ready};
 use std::ops::Range;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use tidelog_archive::{Answer, MemoryObjects, ObjectError, ObjectInfo, Objects};
+use parking_lot::Mutex;
+use tidelog_archive::{MemoryObjects, ObjectError, ObjectFuture, ObjectInfo, Objects};
 use tidelog_wire::lengths::{narrow, wide};
 use tokio::sync::watch;
 
@@ -103,7 +104,7 @@ impl Store {
     }
 
     fn fate(&self, fails_one_in: u64) -> Fate {
-        let mut chance = self.chance.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut chance = self.chance.lock();
         let fails = chance.one_in(fails_one_in) && !self.calm.load(Ordering::Relaxed);
         match (fails, chance.one_in(2)) {
             (false, _) => Fate::Works,
@@ -118,7 +119,7 @@ impl Store {
             return range;
         }
 
-        let mut chance = self.chance.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut chance = self.chance.lock();
         let mut bytes = range.to_vec();
         let (_, rest) = bytes.split_at_mut(narrow(chance.draw() % wide(range.len())));
         match rest.first_mut().filter(|_| chance.one_in(2)) {
@@ -133,8 +134,8 @@ impl Store {
         &self,
         object: &str,
         fails_one_in: u64,
-        operation: impl FnOnce() -> Answer<'a, T>,
-    ) -> Answer<'a, T> {
+        operation: impl FnOnce() -> ObjectFuture<'a, T>,
+    ) -> ObjectFuture<'a, T> {
         let failed = || {
             let object = object.to_owned();
             let said = "a simulated fault".to_owned();
@@ -160,27 +161,27 @@ impl Store {
 }
 
 impl Objects for Store {
-    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
         self.carry_out(name, FAILS_ONE_IN, || {
             self.scanner.stored(name, &content);
             self.objects.put(name, content)
         })
     }
 
-    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> ObjectFuture<'a, Bytes> {
         self.carry_out(name, self.read_fails_one_in, || self.objects.get(name, bytes_max))
     }
 
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Answer<'a, Bytes> {
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> ObjectFuture<'a, Bytes> {
         let answer = self.carry_out(name, self.read_fails_one_in, || self.objects.get_range(name, range));
         Box::pin(async { Ok(self.perhaps_damaged(answer.await?)) })
     }
 
-    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
+    fn list<'a>(&'a self, prefix: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
         self.carry_out(prefix, FAILS_ONE_IN, || self.objects.list(prefix))
     }
 
-    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+    fn delete<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
         self.carry_out(name, FAILS_ONE_IN, || self.objects.delete(name))
     }
 }

@@ -6,13 +6,13 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "the checker needs only some requests and responses")]
 
-use tidelog_broker::{BrokerError, Produced};
+use tidelog_broker::{BrokerError, ProduceOutcome};
 use tidelog_messages::protocol::{Condition, ErrorCode, ErrorReply};
 use tidelog_wire::ids::Offset;
 
 use super::requests::content;
 use crate::clients::protocol::{Request, Response};
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::Result;
 use crate::oracle::broker::conditions::Terms;
 use crate::world::World;
@@ -42,7 +42,7 @@ impl World {
         self.trace.explain(self.schedule.now(), || format!("{terms:?}: {response:?}"));
         match (request, response) {
             (_, Response::Posted(appended)) => {
-                self.coverage.add(Seen::PostMet, u64::from(!appended.duplicate));
+                self.coverage.add(CoverageEvent::PostMet, u64::from(!appended.duplicate));
                 let first = appended.places.first();
                 first.map_or(Ok(()), |(_, base)| self.oracles.conditions.succeeded(&terms, *base))
             }
@@ -53,14 +53,19 @@ impl World {
                     ..
                 })),
             ) => {
-                self.coverage.note(Seen::PostFailed);
+                self.coverage.note(CoverageEvent::PostFailed);
                 self.record_conflict(&terms, *expected, *end)
             }
             (Request::AppendIf(attempt), Response::Produced(results)) => match results.first() {
-                Some(Produced { result: Some(Err(BrokerError::Conflict { expected, end, .. })), .. }) => {
-                    self.coverage.note(Seen::ConditionFailed);
-                    self.coverage
-                        .add(Seen::HeaderTested, u64::from(attempt.condition == Condition::InHeaders));
+                Some(ProduceOutcome {
+                    result: Some(Err(BrokerError::Conflict { expected, end, .. })),
+                    ..
+                }) => {
+                    self.coverage.note(CoverageEvent::ConditionFailed);
+                    self.coverage.add(
+                        CoverageEvent::HeaderTested,
+                        u64::from(attempt.condition == Condition::InHeaders),
+                    );
                     self.record_conflict(&terms, *expected, *end)
                 }
                 _ => Ok(()),

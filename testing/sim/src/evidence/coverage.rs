@@ -2,10 +2,10 @@
 //! found.
 
 use tidelog_consensus::core::{LeaderChange, MemberChange};
-use tidelog_state::cluster::Want;
+use tidelog_state::cluster::WantedRole;
 use tidelog_wire::ids::{GroupId, NodeId, Term};
 
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::world::World;
 
 impl World {
@@ -15,16 +15,17 @@ impl World {
         let asked = if change.here { self.asked_to_lead.remove(&change.group) } else { None };
         let Some((asked, term)) = asked else { return };
         let next = Term(term.get().saturating_add(1));
-        self.coverage.add(Seen::HandedOver, u64::from((Some(asked), next) == (change.leader, change.term)));
+        self.coverage
+            .add(CoverageEvent::HandedOver, u64::from((Some(asked), next) == (change.leader, change.term)));
     }
 
     pub(super) fn cover_change(&mut self, change: &MemberChange) {
         for (seen, happened) in [
-            (Seen::MemberAdded, !change.add.is_empty()),
-            (Seen::MemberPromoted, !change.promote.is_empty()),
-            (Seen::MemberDemoted, !change.demote.is_empty()),
-            (Seen::MemberRemoved, !change.remove.is_empty()),
-            (Seen::JointLeft, change.is_empty()),
+            (CoverageEvent::MemberAdded, !change.add.is_empty()),
+            (CoverageEvent::MemberPromoted, !change.promote.is_empty()),
+            (CoverageEvent::MemberDemoted, !change.demote.is_empty()),
+            (CoverageEvent::MemberRemoved, !change.remove.is_empty()),
+            (CoverageEvent::JointLeft, change.is_empty()),
         ] {
             self.coverage.add(seen, u64::from(happened));
         }
@@ -39,8 +40,12 @@ impl World {
 
         let Some(catalogue) = self.handle(node).map(|handle| handle.catalogue()) else { return };
         let own = catalogue.group(group).and_then(|placement| placement.on(node));
-        let stays = own.is_some_and(|(_, replica)| replica.want == Want::Voter);
-        self.coverage.note(if stays { Seen::HandOverToPreferred } else { Seen::HandOverToLeave });
+        let stays = own.is_some_and(|(_, replica)| replica.want == WantedRole::Voter);
+        self.coverage.note(if stays {
+            CoverageEvent::HandOverToPreferred
+        } else {
+            CoverageEvent::HandOverToLeave
+        });
     }
 
     /// Counts what the recovery of a process found, and what it reused. Called when the process ends,
@@ -50,15 +55,15 @@ impl World {
         let counts = running.metrics.recovered();
         let reused = running.metrics.snapshot_bytes_reused.get();
         for (seen, count) in [
-            (Seen::DamageScrubbed, running.metrics.scrub_damage.get()),
-            (Seen::Buffered, running.metrics.buffered_bytes.get().min(1)),
-            (Seen::TailCached, running.metrics.tail_cache_served_bytes.get().min(1)),
-            (Seen::WrittenOnce, running.metrics.written_once_bytes.get().min(1)),
-            (Seen::EntriesRepaired, running.metrics.repaired_entries.get()),
-            (Seen::RecoveryKept, counts.kept_frames),
-            (Seen::RecoveryCut, counts.cut_bytes.min(1)),
-            (Seen::RecoveryReplayed, counts.replayed_frames),
-            (Seen::SnapshotReused, reused.min(1)),
+            (CoverageEvent::DamageScrubbed, running.metrics.scrub_damage.get()),
+            (CoverageEvent::Buffered, running.metrics.buffered_bytes.get().min(1)),
+            (CoverageEvent::TailCached, running.metrics.tail_cache_served_bytes.get().min(1)),
+            (CoverageEvent::WrittenOnce, running.metrics.written_once_bytes.get().min(1)),
+            (CoverageEvent::EntriesRepaired, running.metrics.repaired_entries.get()),
+            (CoverageEvent::RecoveryKept, counts.kept_frames),
+            (CoverageEvent::RecoveryCut, counts.cut_bytes.min(1)),
+            (CoverageEvent::RecoveryReplayed, counts.replayed_frames),
+            (CoverageEvent::SnapshotReused, reused.min(1)),
         ] {
             self.coverage.add(seen, count);
         }

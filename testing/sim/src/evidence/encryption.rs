@@ -10,7 +10,7 @@ use tidelog_wire::batch::{BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Generation, LogId, NodeId};
 use tidelog_wire::keys::KeyId;
 
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::keys::{CONTROL, MARKER, contains, marked_files};
 use crate::node::{DATA, copy_of};
 use crate::oracle::encryption::{DURABLE, FRESH, HIDDEN, is_live};
@@ -85,10 +85,10 @@ impl World {
             StoredBatch::parse(stored, BatchLimits::CAP).ok().and_then(|stored| stored.key_id()),
             duplicate,
         ) {
-            (None, _) => self.coverage.add(Seen::StoredPlain, u64::from(contains(batch, CONTROL))),
-            (Some(_), true) => self.coverage.note(Seen::EncryptedDuplicate),
+            (None, _) => self.coverage.add(CoverageEvent::StoredPlain, u64::from(contains(batch, CONTROL))),
+            (Some(_), true) => self.coverage.note(CoverageEvent::EncryptedDuplicate),
             (Some(id), false) => {
-                self.coverage.add(Seen::Encrypted, u64::from(contains(batch, MARKER)));
+                self.coverage.add(CoverageEvent::Encrypted, u64::from(contains(batch, MARKER)));
                 let is_stale = keys.superseded.contains(&(log.generation, id))
                     && self.newest_catalogue().is_some_and(|catalogue| is_live(&catalogue, log.generation));
                 holds(FRESH, !is_stale, || format!("log {log} takes a batch with {id:?}"))?;
@@ -118,7 +118,7 @@ impl World {
             holds(HIDDEN, marked.is_empty(), || format!("node {node} has the marker in {marked:?}"))?;
         }
 
-        let plain = self.coverage.of(Seen::StoredPlain);
+        let plain = self.coverage.of(CoverageEvent::StoredPlain);
         holds("the search finds plain records", plain == 0 || self.store.scanner.has_control(), || {
             format!("it has found none of {plain} batches")
         })

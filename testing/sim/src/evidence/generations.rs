@@ -9,7 +9,7 @@ use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId};
 
 use super::requests::content;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::Result;
 use crate::world::World;
 
@@ -43,7 +43,7 @@ impl World {
         {
             self.oracles.continuation.appended(log, last_offset.plus(1));
         } else if *outcome == Outcome::SegmentEnded {
-            self.coverage.note(Seen::SegmentEnded);
+            self.coverage.note(CoverageEvent::SegmentEnded);
         }
     }
 
@@ -64,7 +64,7 @@ impl World {
                 self.check_stamp(*log, *append_time)?;
                 if !duplicate {
                     self.coverage.add(
-                        Seen::Resumed,
+                        CoverageEvent::Resumed,
                         u64::from(matches!(
                             command,
                             Some(
@@ -102,7 +102,8 @@ impl World {
                 Some(Command::Log { log, command: LogCommand::Compact { .. } }),
                 Outcome::CompactionGoalSet(goal),
             ) => {
-                self.coverage.add(Seen::TombstonesRemoved, u64::from(goal.tombstones > Offset::ZERO));
+                self.coverage
+                    .add(CoverageEvent::TombstonesRemoved, u64::from(goal.tombstones > Offset::ZERO));
                 let words = format!(
                     "log {log}: compacted up to {}, without tombstones up to {}",
                     goal.keys, goal.tombstones

@@ -15,7 +15,7 @@ mod segments;
 mod splits;
 mod transactions;
 
-pub(crate) use requests::Served;
+pub(crate) use requests::StartedRequest;
 pub(crate) use segments::FILE_BYTES_MAX;
 
 use std::collections::BTreeSet;
@@ -25,21 +25,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use tidelog_consensus::core::{
-    Committed, GroupStatus, HaltReason, Input, LeaderChange, Members, MessageRefusal, ReplicaStart, Staged,
-    vouch,
+    CommittedEntry, GroupStatus, HaltReason, Input, LeaderChange, Members, MessageRefusal, ReplicaStart,
+    StagingOutcome, vouch,
 };
-use tidelog_consensus::raft_log::{RaftLog, Resolved};
+use tidelog_consensus::raft_log::{RaftLog, ResolvingLog};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::command::{Command, MetaCommand, decode};
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::environment::observer::Demands;
 use crate::node::SimNode;
 use crate::oracle::acknowledged_durability::Quorum;
-use crate::oracle::raft::raft_logs::{Reopened, lies};
+use crate::oracle::raft::raft_logs::{ReopenedGroup, lies};
 use crate::oracle::{Oracles, Violation};
 use crate::world::World;
 
@@ -56,7 +56,7 @@ impl World {
 
         let unfinished = self.nodes.get(&node).map(|state| state.unfinished.clone()).unwrap_or_default();
         let finished = groups.iter().filter(|group| unfinished.contains(group)).count();
-        self.coverage.add(Seen::SnapshotFinished, count(finished));
+        self.coverage.add(CoverageEvent::SnapshotFinished, count(finished));
 
         let raft_log = self.nodes.get(&node).and_then(SimNode::raft_log);
         for status in running {
@@ -76,7 +76,7 @@ impl World {
         replica: ReplicaId,
         base: RaftIndex,
         members: &Members,
-        raft_log: Option<&Resolved>,
+        raft_log: Option<&ResolvingLog>,
     ) -> Result<(), Violation> {
         self.focused.damaged.remove(&(group, replica));
         self.oracles
@@ -96,9 +96,13 @@ impl World {
             }
         };
 
-        self.coverage.add(Seen::StartWithReferences, u64::from(!log.references.is_empty()));
-        self.coverage.add(Seen::StartDamaged, u64::from(log.damaged.is_some()));
-        self.coverage.note(if entries.is_empty() { Seen::StartEmpty } else { Seen::StartWhole });
+        self.coverage.add(CoverageEvent::StartWithReferences, u64::from(!log.references.is_empty()));
+        self.coverage.add(CoverageEvent::StartDamaged, u64::from(log.damaged.is_some()));
+        self.coverage.note(if entries.is_empty() {
+            CoverageEvent::StartEmpty
+        } else {
+            CoverageEvent::StartWhole
+        });
 
         let fields = [
             ("node", node.get()),
@@ -112,7 +116,8 @@ impl World {
 
         self.trace.note(self.schedule.now(), "raft_log", &fields);
         self.oracles.log_matching.lie(node, group, None, &entries)?;
-        let found = Reopened { replica, entries: &entries, hard_state: &log.hard_state, base: base.get() };
+        let found =
+            ReopenedGroup { replica, entries: &entries, hard_state: &log.hard_state, base: base.get() };
         self.oracles.raft_logs.reopened(node, group, found)?;
 
         let last = self.oracles.raft_logs.of(node, group).map_or(base.get(), |held| held.last());
@@ -146,32 +151,40 @@ impl World {
             }
             Input::TransferLeader { group, to: Some(to) } => self.cover_transfer(node, group, to),
             Input::LogRead { found, .. } => {
-                self.coverage.note(if found.is_ok() { Seen::LogRead } else { Seen::LogReadOvertaken });
+                self.coverage.note(if found.is_ok() {
+                    CoverageEvent::LogRead
+                } else {
+                    CoverageEvent::LogReadOvertaken
+                });
             }
             Input::Checkpointed { group, newest, .. } => {
                 let fields = [("node", node.get()), ("group", group.get()), ("index", newest.index.get())];
                 self.trace.note(self.schedule.now(), "checkpoint", &fields);
-                self.coverage.note(Seen::CheckpointWritten);
+                self.coverage.note(CoverageEvent::CheckpointWritten);
             }
-            Input::LogDamaged { .. } => self.coverage.note(Seen::EntriesScrubbed),
-            Input::Proven { .. } => self.coverage.note(Seen::SplitProven),
-            Input::FirstVoter { .. } => self.coverage.note(Seen::SplitMissed),
-            Input::SnapshotExported { .. } => self.coverage.note(Seen::SnapshotExported),
-            Input::SnapshotStaged { result: Staged::Ready, .. } => {
-                self.coverage.note(Seen::SnapshotStaged);
+            Input::LogDamaged { .. } => self.coverage.note(CoverageEvent::EntriesScrubbed),
+            Input::Proven { .. } => self.coverage.note(CoverageEvent::SplitProven),
+            Input::FirstVoter { .. } => self.coverage.note(CoverageEvent::SplitMissed),
+            Input::SnapshotExported { .. } => self.coverage.note(CoverageEvent::SnapshotExported),
+            Input::SnapshotStaged { result: StagingOutcome::Ready, .. } => {
+                self.coverage.note(CoverageEvent::SnapshotStaged);
                 self.damage_before_installation(node);
             }
-            Input::SnapshotStaged { result: Staged::Failed, .. } => self.coverage.note(Seen::SnapshotGivenUp),
+            Input::SnapshotStaged { result: StagingOutcome::Failed, .. } => {
+                self.coverage.note(CoverageEvent::SnapshotGivenUp);
+            }
             Input::SnapshotInstalled { group, snapshot } => {
                 let fields = [("node", node.get()), ("group", group.get()), ("index", snapshot.index.get())];
                 self.trace.note(self.schedule.now(), "install", &fields);
-                self.coverage.note(Seen::SnapshotInstalled);
+                self.coverage.note(CoverageEvent::SnapshotInstalled);
                 if let Some(log) = self.oracles.raft_logs.of(node, group) {
                     self.oracles.splits.installed(node, group, log)?;
                 }
                 self.oracles.raft_logs.installed(node, group, snapshot.index.get());
             }
-            Input::PeerDown { .. } | Input::PeerEnded { .. } => self.coverage.note(Seen::ConnectionLost),
+            Input::PeerDown { .. } | Input::PeerEnded { .. } => {
+                self.coverage.note(CoverageEvent::ConnectionLost);
+            }
             Input::Halt { group, reason } => {
                 let words = format!("node {node}, group {group}: {reason}");
                 self.trace.words(self.schedule.now(), "halt_requested", &words);
@@ -193,7 +206,7 @@ impl World {
     fn record_stop(&mut self, node: NodeId, group: GroupId) -> Result<(), Violation> {
         let fields = [("node", node.get()), ("group", group.get())];
         self.trace.note(self.schedule.now(), "stop_replica", &fields);
-        self.coverage.note(Seen::ReplicaStopped);
+        self.coverage.note(CoverageEvent::ReplicaStopped);
         self.oracles.monotonic_reads.begins(node);
 
         let held = self.oracles.raft_logs.of(node, group);
@@ -238,9 +251,9 @@ impl World {
         }
 
         self.coverage.note(match (is_known, start.is_blank()) {
-            (true, _) => Seen::StartAgain,
-            (false, true) => Seen::StartBlank,
-            (false, false) => Seen::StartGenesis,
+            (true, _) => CoverageEvent::StartAgain,
+            (false, true) => CoverageEvent::StartBlank,
+            (false, false) => CoverageEvent::StartGenesis,
         });
         if !is_known && self.oracles.splits.is_child(group) {
             self.disturb_split(node);
@@ -283,7 +296,7 @@ impl World {
             let first = write.entries.first().map_or(0, |entry| entry.index);
             let before = held.and_then(|held| held.term(first.saturating_sub(1)));
             if held.is_some_and(|held| first > 0 && held.entries.contains_key(&first)) {
-                self.coverage.note(Seen::LogTruncated);
+                self.coverage.note(CoverageEvent::LogTruncated);
             }
             self.oracles.log_matching.wrote(node, write.group, before, &write.entries);
             self.oracles.raft_logs.wrote(node, replica, write);
@@ -323,7 +336,7 @@ impl World {
     /// The core of a node demands effects. None of them is executed yet.
     pub(crate) fn record_demands(&mut self, node: NodeId, demands: Demands) -> Result<(), Violation> {
         self.record_proposer(node);
-        self.coverage.add(Seen::FedTogether, u64::from(demands.inputs > 1));
+        self.coverage.add(CoverageEvent::FedTogether, u64::from(demands.inputs > 1));
         for (replica, halt) in &demands.halts {
             self.halted(node, *replica, halt.group, &halt.reason)?;
         }
@@ -368,7 +381,7 @@ impl World {
 
         for refusal in &demands.refusals {
             let full = matches!(refusal.reason, MessageRefusal::TailFull { .. });
-            self.coverage.note(if full { Seen::TailFull } else { Seen::MessageRefused });
+            self.coverage.note(if full { CoverageEvent::TailFull } else { CoverageEvent::MessageRefused });
         }
 
         for outgoing in &demands.sends {
@@ -379,12 +392,12 @@ impl World {
         }
 
         for compaction in &demands.compactions {
-            self.coverage.note(Seen::LogCompacted);
+            self.coverage.note(CoverageEvent::LogCompacted);
             self.oracles.raft_logs.compacted(node, compaction.group, compaction.first_kept.get());
         }
 
-        self.coverage.add(Seen::SnapshotFetched, count(demands.fetches.len()));
-        self.coverage.add(Seen::SnapshotGivenUp, count(demands.abandoned.len()));
+        self.coverage.add(CoverageEvent::SnapshotFetched, count(demands.fetches.len()));
+        self.coverage.add(CoverageEvent::SnapshotGivenUp, count(demands.abandoned.len()));
         if let Some(running) = self.running(node) {
             running.fetches.extend(demands.fetches.iter().map(|fetch| (fetch.group, fetch.from)));
             running.persists.extend(demands.persists);
@@ -403,10 +416,10 @@ impl World {
     ) -> Result<(), Violation> {
         let seen = format!("node {node}, group {group}, replica {replica}: {why}");
         self.trace.words(self.schedule.now(), "halt", &seen);
-        self.coverage.note(Seen::ReplicaHalted);
+        self.coverage.note(CoverageEvent::ReplicaHalted);
 
         // A segment that a snapshot reuses was damaged after its verification. Half of the installation is done.
-        let names_log = |log| seen.contains("E1237") && seen.contains(&format!("of log {log} "));
+        let names_log = |log| seen.contains("E1237") && seen.contains(&format!("of {log:#} "));
         let is_reused = |state: &&mut SimNode| state.damaged.iter().copied().any(names_log);
         if let Some(state) = self.nodes.get_mut(&node).filter(is_reused) {
             state.forgot.insert((group, replica));
@@ -449,7 +462,7 @@ impl World {
         change: &LeaderChange,
         demands: &Demands,
     ) -> Result<(), Violation> {
-        self.coverage.note(Seen::Elected);
+        self.coverage.note(CoverageEvent::Elected);
         self.oracles.election_safety.leads(change.group, change.term, node)?;
         self.oracles.leader_append_only.leads(node, change.group, Some(change.term));
 
@@ -482,7 +495,7 @@ impl World {
     pub(crate) fn record_fetch(&mut self, node: NodeId, from: NodeId) {
         let leaders = self.running(node).map(|running| running.fetches.values().copied().collect());
         let is_other = leaders.is_some_and(|leaders: BTreeSet<NodeId>| !leaders.contains(&from));
-        self.coverage.add(Seen::SnapshotFromOther, u64::from(is_other));
+        self.coverage.add(CoverageEvent::SnapshotFromOther, u64::from(is_other));
         self.damage_more(node);
     }
 
@@ -491,7 +504,7 @@ impl World {
         &mut self,
         node: NodeId,
         group: GroupId,
-        entries: &[Committed],
+        entries: &[CommittedEntry],
         outcomes: &[Outcome],
     ) -> Result<(), Violation> {
         let mut outcomes = outcomes.iter();
@@ -508,7 +521,7 @@ impl World {
             }
 
             let Some((command, outcome)) = command.zip(outcome) else { continue };
-            self.coverage.add(Seen::Bundled, u64::from(matches!(outcome, Outcome::Bundled(_))));
+            self.coverage.add(CoverageEvent::Bundled, u64::from(matches!(outcome, Outcome::Bundled(_))));
             for (part, outcome) in command.into_parts().into_iter().zip(outcome.parts()) {
                 self.record_outcome(node, group, committed, part, outcome, is_first)?;
             }
@@ -534,14 +547,14 @@ impl World {
         &mut self,
         node: NodeId,
         group: GroupId,
-        committed: &Committed,
+        committed: &CommittedEntry,
         mut command: Command,
         outcome: &Outcome,
         is_first: bool,
     ) -> Result<(), Violation> {
         let stored_bytes = encryption::batch_of(&mut command).map_or(0, |(_, batch)| batch.len());
         self.decrypt_command(&mut command, outcome, is_first)?;
-        self.coverage.add(Seen::ProducersExpired, u64::from(*outcome == Outcome::ProducersExpired));
+        self.coverage.add(CoverageEvent::ProducersExpired, u64::from(*outcome == Outcome::ProducersExpired));
         if matches!(outcome, Outcome::GroupSplit { .. }) {
             self.disturb_split(node);
         }
@@ -568,7 +581,7 @@ impl World {
     fn record_committed(
         &mut self,
         group: GroupId,
-        committed: &Committed,
+        committed: &CommittedEntry,
         command: Option<&Command>,
     ) -> Result<(), Violation> {
         if let Some(members) = &committed.members {
@@ -577,18 +590,18 @@ impl World {
             let outgoing = &members.outgoing;
             let words = format!("group {group}, entry {index}: voters {voters:?}, outgoing {outgoing:?}");
             self.trace.words(self.schedule.now(), "members", &words);
-            self.coverage.add(Seen::JointEntered, u64::from(members.is_joint()));
+            self.coverage.add(CoverageEvent::JointEntered, u64::from(members.is_joint()));
             self.note_alone(members);
             self.oracles.safe_removal.changed(group, committed.index, members);
         }
 
         let meta = if let Some(Command::Meta(meta)) = command { Some(meta.plain()) } else { None };
         match meta {
-            Some(MetaCommand::PlaceReplica { .. }) => self.coverage.note(Seen::ReplicaPlaced),
+            Some(MetaCommand::PlaceReplica { .. }) => self.coverage.note(CoverageEvent::ReplicaPlaced),
             Some(MetaCommand::RetireReplica { .. }) => {
-                self.coverage.note(Seen::ReplicaRetired);
+                self.coverage.note(CoverageEvent::ReplicaRetired);
             }
-            Some(MetaCommand::ForgetNode { .. }) => self.coverage.note(Seen::NodeForgotten),
+            Some(MetaCommand::ForgetNode { .. }) => self.coverage.note(CoverageEvent::NodeForgotten),
             Some(MetaCommand::CreateGroup { nodes, .. }) => {
                 self.change_asked = self.schedule.now();
                 self.disturb_new_group(nodes);
@@ -616,8 +629,8 @@ impl World {
             let asleep: BTreeSet<GroupId> = asleep.map(|status| status.group).collect();
             let Some(running) = self.running(node) else { continue };
             let before = std::mem::replace(&mut running.hibernated, asleep.clone());
-            self.coverage.add(Seen::Hibernated, count(asleep.difference(&before).count()));
-            self.coverage.add(Seen::Woke, count(before.difference(&asleep).count()));
+            self.coverage.add(CoverageEvent::Hibernated, count(asleep.difference(&before).count()));
+            self.coverage.add(CoverageEvent::Woke, count(before.difference(&asleep).count()));
         }
 
         let nodes = self.node_ids();

@@ -3,7 +3,7 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "the checkers need only some commands and responses")]
 
 use tidelog_broker::BrokerError;
-use tidelog_consensus::core::Committed;
+use tidelog_consensus::core::CommittedEntry;
 use tidelog_state::access::AccessChange;
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::logs::LogCommand;
@@ -12,8 +12,8 @@ use tidelog_state::queues::{QueueCommand, QueueRefusal, ShareChange};
 use tidelog_wire::ids::NodeId;
 
 use crate::clients::protocol::{Call, QueueRequest, Response, kinds_of};
-use crate::coverage::Seen;
-use crate::oracle::queues::{Moment, Others, Take};
+use crate::coverage::CoverageEvent;
+use crate::oracle::queues::{Moment, OtherOracles, Take};
 use crate::oracle::{Oracles, Result, Violation};
 use crate::schedule::Micros;
 use crate::world::World;
@@ -22,7 +22,7 @@ impl World {
     /// The first replica has applied an entry.
     pub(super) fn record_queues(
         &mut self,
-        entry: &Committed,
+        entry: &CommittedEntry,
         command: &Command,
         outcome: &Outcome,
     ) -> Result<()> {
@@ -32,7 +32,7 @@ impl World {
 
         let Oracles { queues, transactions, compaction, log_start, .. } = &mut self.oracles;
         let now = self.processes.wall();
-        let others = Others { transactions, compaction };
+        let others = OtherOracles { transactions, compaction };
         if let Command::Queues(command) = command {
             self.trace
                 .explain(self.schedule.now(), || format!("entry {}: {command:?}: {outcome:?}", entry.index));
@@ -51,7 +51,7 @@ impl World {
                 }
             }
             (Command::Queues(_), Outcome::Refused(Refusal::Queue { reason: QueueRefusal::Stale })) => {
-                self.coverage.note(Seen::StaleChange);
+                self.coverage.note(CoverageEvent::StaleChange);
             }
             (Command::Queues(_), Outcome::Refused(Refusal::LogMoved { .. })) => {}
             (Command::Queues(command), _) => {
@@ -69,7 +69,7 @@ impl World {
                 | Command::AppendInTransaction { log, batch, .. },
                 Outcome::Appended { base_offset, duplicate, .. },
             ) => match (queues.has_letters(*log), duplicate) {
-                (true, true) => self.coverage.note(Seen::LettersRepeated),
+                (true, true) => self.coverage.note(CoverageEvent::LettersRepeated),
                 (true, false) => queues.lettered((*log, *base_offset), batch, others)?,
                 (false, true) => {}
                 (false, false) => queues.appended(*log, *base_offset, batch),
@@ -183,12 +183,12 @@ impl World {
                     let token = logs.is_none().then_some(one.holder);
                     let Some(holder) = queues.holders.of(token, call.connection) else { continue };
                     queues.confirmed(group, one.log, holder, &kinds_of(&one.ranges), began_ms, now_ms)?;
-                    self.coverage.note(Seen::AcknowledgedWithTake);
+                    self.coverage.note(CoverageEvent::AcknowledgedWithTake);
                 }
 
                 let take =
                     Take { group, connection: call.connection, records_max: request.records_max, began_ms };
-                queues.delivered(take, delivery, Others { transactions, compaction })
+                queues.delivered(take, delivery, OtherOracles { transactions, compaction })
             }
             (QueueRequest::Acknowledge { log, token, kinds, .. }, _) => {
                 let Some(holder) = queues.holders.of(*token, call.connection) else { return Ok(()) };
@@ -217,6 +217,6 @@ impl World {
     /// At the end of a run: a record that a share group has not finished.
     pub(crate) fn unfinished_record(&self) -> Option<Violation> {
         let Oracles { queues, transactions, compaction, .. } = &self.oracles;
-        queues.unfinished(Others { transactions, compaction })
+        queues.unfinished(OtherOracles { transactions, compaction })
     }
 }

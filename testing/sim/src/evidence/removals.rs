@@ -13,9 +13,9 @@ use tidelog_wire::lengths::wide;
 
 use super::requests::content;
 use crate::clients::protocol::{Request, TransactionRequest};
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::log_start::Subject;
-use crate::oracle::queues::Others;
+use crate::oracle::queues::OtherOracles;
 use crate::oracle::{Oracles, Result};
 use crate::world::World;
 
@@ -64,7 +64,7 @@ impl World {
                 checker.appended(*log, offsets, content(batch), wide(stored_bytes), *append_time, now);
             }
             (Command::Log { command: LogCommand::SetLocalStart { .. }, .. }, Outcome::LogStartSet { .. }) => {
-                self.coverage.note(Seen::OnlyArchived);
+                self.coverage.note(CoverageEvent::OnlyArchived);
             }
             (Command::Log { log, .. }, Outcome::LogStartSet { start }) => {
                 self.trace.explain(self.schedule.now(), || format!("log {log} starts at {start}"));
@@ -105,7 +105,7 @@ impl World {
                 let Oracles { queues, transactions, compaction, log_start, .. } = &mut self.oracles;
                 return deleted.try_for_each(|(generation, _)| {
                     if !log_start.is_deletable(*generation) {
-                        queues.check_unused(*generation, Others { transactions, compaction })?;
+                        queues.check_unused(*generation, OtherOracles { transactions, compaction })?;
                     }
                     log_start.deleted(*generation, now)
                 });
@@ -138,7 +138,7 @@ impl World {
 
     fn record_finished(&mut self, log: LogId) {
         let Oracles { queues, transactions, compaction, log_start, .. } = &mut self.oracles;
-        if let Some(start) = queues.first_unfinished(log, Others { transactions, compaction }) {
+        if let Some(start) = queues.first_unfinished(log, OtherOracles { transactions, compaction }) {
             log_start.finished(log, start);
         }
     }

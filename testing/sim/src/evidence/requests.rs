@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidelog_broker::{BrokerError, Fetched, ProposeError};
+use tidelog_broker::{BrokerError, FetchedBatches, ProposeError};
 use tidelog_messages::access::{Effect, Principal};
 use tidelog_messages::kafka::{ConsumerGroupHeartbeatRequest, ErrorCode};
 use tidelog_messages::protocol::AccessRequest;
@@ -20,16 +20,16 @@ use crate::clients::poster::Post;
 use crate::clients::protocol::{
     Call, GUEST, GroupRequest, Request, Response, Share, Topic, TransactionRequest,
 };
-use crate::coverage::Seen;
-use crate::oracle::broker::idempotency::Posted;
-use crate::oracle::broker::register::Ending;
+use crate::coverage::CoverageEvent;
+use crate::oracle::broker::idempotency::PostedRequest;
+use crate::oracle::broker::register::WriteOutcome;
 use crate::oracle::{Result, Violation};
 use crate::schedule::Micros;
 use crate::world::World;
 
 /// A request that a node has begun.
 #[derive(Debug)]
-pub(crate) struct Served {
+pub(crate) struct StartedRequest {
     call: Arc<Call>,
     began: Micros,
     /// For a read of offsets: the logs of the channel on the node.
@@ -41,9 +41,9 @@ pub(super) fn content(batch: &[u8]) -> u64 {
     xxh3_64(batch.get(CHAIN_FROM..).unwrap_or_default())
 }
 
-fn posted(post: &Post) -> Posted {
+fn posted(post: &Post) -> PostedRequest {
     let Post { generation, key, known_until, .. } = *post;
-    Posted { generation, key, contents: post.batches().map(|batch| content(&batch)), known_until }
+    PostedRequest { generation, key, contents: post.batches().map(|batch| content(&batch)), known_until }
 }
 
 impl World {
@@ -93,7 +93,7 @@ impl World {
             Request::Queue(group, request) => self.record_queue_request(&call, group, request),
             _ => {}
         }
-        self.served.insert(call.number, Served { call, began, logs });
+        self.served.insert(call.number, StartedRequest { call, began, logs });
     }
 
     /// The generation of a channel that exists on a node.
@@ -125,11 +125,11 @@ impl World {
         let is_dropped =
             |call: &Call| call.node == node && connection.is_none_or(|only| only == call.connection);
         let dropped: Vec<_> = self.served.extract_if(.., |_, served| is_dropped(&served.call)).collect();
-        dropped.iter().for_each(|(_, served)| self.record_ending(&served.call, Ending::Unknown));
+        dropped.iter().for_each(|(_, served)| self.record_ending(&served.call, WriteOutcome::Unknown));
     }
 
     /// Nothing that a request does can begin after now.
-    fn record_ending(&mut self, call: &Call, ending: Ending) {
+    fn record_ending(&mut self, call: &Call, ending: WriteOutcome) {
         let now = self.schedule.now();
         match &call.request {
             Request::Access(change) => {
@@ -171,7 +171,7 @@ impl World {
             (Request::Metadata { name }, _) => drop(self.record_generation(call.node, name)),
             (Request::Group(group, request), _) => self.record_group(&served, group, request, response)?,
             (Request::Fetch { log, is_linearizable, .. }, Response::Fetched(from, fetched)) => {
-                self.coverage.add(Seen::ReadIndexServed, u64::from(*is_linearizable));
+                self.coverage.add(CoverageEvent::ReadIndexServed, u64::from(*is_linearizable));
                 self.record_fetched(call.node, *log, *from, fetched)?;
             }
             (
@@ -182,7 +182,11 @@ impl World {
             }
             (Request::GuestFetch { .. }, Response::Done | Response::Failed(BrokerError::Denied { .. })) => {
                 let is_allowed = matches!(response, Response::Done);
-                self.coverage.note(if is_allowed { Seen::GuestAllowed } else { Seen::GuestDenied });
+                self.coverage.note(if is_allowed {
+                    CoverageEvent::GuestAllowed
+                } else {
+                    CoverageEvent::GuestDenied
+                });
                 self.oracles.permissions.decided(call.node, is_allowed, served.began)?;
             }
             (Request::Create { channel, .. }, Response::Done) => {
@@ -208,7 +212,13 @@ impl World {
     }
 
     /// Checks the batches of a fetch, and what else the node has of their log.
-    fn record_fetched(&mut self, node: NodeId, log: LogId, from: Offset, fetched: &Fetched) -> Result<()> {
+    fn record_fetched(
+        &mut self,
+        node: NodeId,
+        log: LogId,
+        from: Offset,
+        fetched: &FetchedBatches,
+    ) -> Result<()> {
         self.oracles.read(node, log, from, &fetched.batches)?;
         self.oracles.log_start.used(log.generation, self.processes.wall());
         let Some(handle) = self.handle(node).cloned() else { return Ok(()) };
@@ -229,16 +239,20 @@ impl World {
         let has_damage = self.nodes.get(&node).is_some_and(|state| !state.damaged.is_empty());
         match error {
             BrokerError::Propose(ProposeError::NotLeader { .. } | ProposeError::NoLeader { .. }) => {
-                self.coverage.note(Seen::ProposalNotLeader);
+                self.coverage.note(CoverageEvent::ProposalNotLeader);
             }
             BrokerError::Propose(ProposeError::Superseded { .. }) => {
-                self.coverage.note(Seen::ProposalSuperseded);
+                self.coverage.note(CoverageEvent::ProposalSuperseded);
             }
             BrokerError::Propose(ProposeError::MayHaveCommitted { .. }) => {
-                self.coverage.note(Seen::ProposalMayHaveCommitted);
+                self.coverage.note(CoverageEvent::ProposalMayHaveCommitted);
             }
-            BrokerError::Propose(ProposeError::Busy { .. }) => self.coverage.note(Seen::ProposalBusy),
-            BrokerError::Propose(ProposeError::DiskFull { .. }) => self.coverage.note(Seen::ProposalDiskFull),
+            BrokerError::Propose(ProposeError::Busy { .. }) => {
+                self.coverage.note(CoverageEvent::ProposalBusy);
+            }
+            BrokerError::Propose(ProposeError::DiskFull { .. }) => {
+                self.coverage.note(CoverageEvent::ProposalDiskFull);
+            }
             BrokerError::DamagedRange { .. } | BrokerError::UnreadableRange { .. } if has_damage => {}
             BrokerError::ReadFailed { .. } if self.death_in_operation(node).is_some() => {}
             BrokerError::DamagedRange { .. }
@@ -262,12 +276,12 @@ impl World {
 
     fn record_group(
         &mut self,
-        served: &Served,
+        served: &StartedRequest,
         group: &str,
         request: &GroupRequest,
         response: &Response,
     ) -> Result<()> {
-        let Served { call, began, .. } = served;
+        let StartedRequest { call, began, .. } = served;
         let now = self.schedule.now();
         let is_coordinator = self.coordinates(call.node, group);
         self.trace.explain(now, || {
@@ -286,12 +300,16 @@ impl World {
                     let offsets = &mut self.oracles.committed_offsets;
                     let found = found.get(&partition);
                     let is_continued = offsets.read(group, partition, found, *began, generation)?;
-                    self.coverage.add(Seen::OffsetRead, u64::from(found.is_some()));
-                    self.coverage.add(Seen::OffsetContinued, u64::from(is_continued));
+                    self.coverage.add(CoverageEvent::OffsetRead, u64::from(found.is_some()));
+                    self.coverage.add(CoverageEvent::OffsetContinued, u64::from(is_continued));
                 }
             }
             (GroupRequest::Commit { sender, partitions, .. }, Response::Done) => {
-                self.coverage.note(if sender.epoch < 0 { Seen::OffsetsReset } else { Seen::Committed });
+                self.coverage.note(if sender.epoch < 0 {
+                    CoverageEvent::OffsetsReset
+                } else {
+                    CoverageEvent::Committed
+                });
                 self.oracles.membership.committed(call.client, group, partitions, *began, now)?;
             }
             (_, Response::Refused(error)) if expels(request, *error) => {
@@ -310,7 +328,7 @@ impl World {
                 let has_moved = before.is_some_and(|before| before != call.node);
                 let is_heartbeat = matches!(request, GroupRequest::Heartbeat(_))
                     || matches!(request, GroupRequest::ConsumerHeartbeat(beat) if beat.member_epoch > 0);
-                self.coverage.add(Seen::MemberTakenOver, u64::from(has_moved && is_heartbeat));
+                self.coverage.add(CoverageEvent::MemberTakenOver, u64::from(has_moved && is_heartbeat));
                 self.oracles.membership.extends(call.client, call.number, *began);
             }
             (_, _) => {}
@@ -354,13 +372,13 @@ fn rule_of_guest(change: &AccessRequest) -> Option<(Effect, bool)> {
 }
 
 /// What a response says about a commit, or about a change of a right.
-const fn ending_of(response: &Response) -> Ending {
+const fn ending_of(response: &Response) -> WriteOutcome {
     match response {
-        Response::Done => Ending::Acknowledged,
+        Response::Done => WriteOutcome::Acknowledged,
         Response::Failed(BrokerError::Propose(ProposeError::MayHaveCommitted { .. }))
         | Response::Refused(ErrorCode::COORDINATOR_NOT_AVAILABLE | ErrorCode::NOT_COORDINATOR) => {
-            Ending::Unknown
+            WriteOutcome::Unknown
         }
-        _ => Ending::Refused,
+        _ => WriteOutcome::Refused,
     }
 }

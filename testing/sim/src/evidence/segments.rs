@@ -8,7 +8,7 @@ use tidelog_engine::segment::parse_file_name;
 use tidelog_engine::storage::{Storage as _, read_whole};
 use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, Partition};
 
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::node::{CLUSTER, DATA};
 use crate::oracle::chain_agreement::ChainAgreement;
 use crate::oracle::segments::{Segment, intact_batches, is_sealed, walk};
@@ -44,7 +44,7 @@ impl World {
             }
 
             state.looked_at.insert((log, base));
-            self.coverage.note(Seen::SegmentSealed);
+            self.coverage.note(CoverageEvent::SegmentSealed);
             self.record_segment(node, log, base, &bytes.into())?;
         }
         Ok(())
@@ -55,7 +55,8 @@ impl World {
         let Some(state) = self.nodes.get(&node).filter(|_| self.keys.is_some()) else { return Ok(()) };
         let bytes = Bytes::from(read_whole(&state.disk, path, FILE_BYTES_MAX).unwrap_or_default());
         for batch in intact_batches(&bytes) {
-            self.coverage.add(Seen::EncryptedAgain, u64::from(self.oracles.encryption.salted(log, &batch)?));
+            self.coverage
+                .add(CoverageEvent::EncryptedAgain, u64::from(self.oracles.encryption.salted(log, &batch)?));
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! Tells the checkers about splits, and about the changes that make groups move.
+//! Tells the checkers about splits, and about the changes that make raft groups move.
 #![expect(clippy::wildcard_enum_match_arm, reason = "only some entries concern splits and moves")]
 
-use tidelog_consensus::core::{Committed, MemberChange};
+use tidelog_consensus::core::{CommittedEntry, MemberChange};
 use tidelog_engine::replica::EntryId;
 use tidelog_state::channels::ChannelChange;
 use tidelog_state::cluster::BalanceChange;
@@ -10,7 +10,7 @@ use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::splits::SplitPlan;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::{Result, Violation};
 use crate::world::World;
 
@@ -20,7 +20,7 @@ impl World {
         &mut self,
         node: NodeId,
         group: GroupId,
-        entry: &Committed,
+        entry: &CommittedEntry,
         command: &Command,
         outcome: &Outcome,
     ) -> Result<()> {
@@ -34,7 +34,8 @@ impl World {
                 ));
             }
             (_, Outcome::Refused(refusal)) => {
-                self.coverage.add(Seen::LogMoved, u64::from(matches!(refusal, Refusal::LogMoved { .. })));
+                self.coverage
+                    .add(CoverageEvent::LogMoved, u64::from(matches!(refusal, Refusal::LogMoved { .. })));
             }
             (Command::Split(plan), Outcome::GroupSplit { .. }) => {
                 self.record_split(group, EntryId { index: entry.index, term: entry.term }, plan)?;
@@ -62,10 +63,10 @@ impl World {
         oracles.high_watermark.applied(child, entry.index);
 
         let has_parts = oracles.transactions.ledger.split(parent, child, &plan.logs);
-        self.coverage.note(Seen::GroupSplit);
-        self.coverage.add(Seen::SplitInTransaction, u64::from(has_parts));
-        self.coverage.add(Seen::ChildSplit, u64::from(oracles.splits.is_child(parent)));
-        self.coverage.add(Seen::SplitByPlanner, u64::from(!self.scaling.forced.contains(&child)));
+        self.coverage.note(CoverageEvent::GroupSplit);
+        self.coverage.add(CoverageEvent::SplitInTransaction, u64::from(has_parts));
+        self.coverage.add(CoverageEvent::ChildSplit, u64::from(oracles.splits.is_child(parent)));
+        self.coverage.add(CoverageEvent::SplitByPlanner, u64::from(!self.scaling.forced.contains(&child)));
         oracles.splits.applied(parent, entry, plan, &oracles.raft_logs)
     }
 
@@ -75,17 +76,17 @@ impl World {
         match command {
             MetaCommand::PlanSplit { .. } | MetaCommand::ReportSplit { .. } => self.disturb_split(node),
             MetaCommand::ChangeChannel { generation, change: ChannelChange::Replicas { count } } => {
-                self.coverage.note(Seen::ReplicasChanged);
+                self.coverage.note(CoverageEvent::ReplicasChanged);
                 self.replica_counts.insert(*generation, *count);
             }
             MetaCommand::ChangeBalance(BalanceChange::Pause { .. }) => {
-                self.coverage.note(Seen::BalancePaused);
+                self.coverage.note(CoverageEvent::BalancePaused);
             }
             MetaCommand::ChangeBalance(BalanceChange::LimitCopies { .. }) => {
-                self.coverage.note(Seen::CopiesLimited);
+                self.coverage.note(CoverageEvent::CopiesLimited);
             }
             MetaCommand::ChangeBalance(BalanceChange::KeepLeadersOff { .. }) => {
-                self.coverage.note(Seen::LeadersKeptOff);
+                self.coverage.note(CoverageEvent::LeadersKeptOff);
             }
             _ => {}
         }
@@ -99,7 +100,7 @@ impl World {
         let has_moved =
             self.oracles.splits.is_child(group) && change.promote.iter().filter_map(node_of).any(is_new);
         let is_rebuilt = change.remove.iter().filter_map(node_of).any(|on| Some(on) == self.scaling.dead);
-        self.coverage.add(Seen::ChildMoved, u64::from(has_moved));
-        self.coverage.add(Seen::Rebuilt, u64::from(is_rebuilt));
+        self.coverage.add(CoverageEvent::ChildMoved, u64::from(has_moved));
+        self.coverage.add(CoverageEvent::Rebuilt, u64::from(is_rebuilt));
     }
 }

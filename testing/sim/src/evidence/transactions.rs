@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_broker::Fetched;
+use tidelog_broker::FetchedBatches;
 use tidelog_state::command::Command;
 use tidelog_state::groups::ConsumerCommand;
 use tidelog_state::logs::LogCommand;
@@ -16,8 +16,8 @@ use tidelog_wire::records::TransactionEnd;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::requests::content;
-use crate::coverage::Seen;
-use crate::oracle::transactions::logs::{Served, Stored};
+use crate::coverage::CoverageEvent;
+use crate::oracle::transactions::logs::{ServedContent, StoredBatch};
 use crate::oracle::transactions::{Key, Transactions};
 use crate::oracle::{Result, Violation, history, offset_density};
 use crate::settings::TRANSACTION_MS_MAX;
@@ -48,7 +48,7 @@ impl World {
                 let first = *first;
                 let last = *last;
                 let content = content(batch);
-                let batch = Stored { first, last, content, transaction: (of.coordinator, of.number) };
+                let batch = StoredBatch { first, last, content, transaction: (of.coordinator, of.number) };
                 self.trace.explain(self.schedule.now(), || format!("log {log}: {batch:?} of {}", of.id));
                 self.oracles.transactions.logs.appended(*log, of.producer, batch);
                 self.record_write(group, Some(*log), of, content)
@@ -61,11 +61,11 @@ impl World {
                 self.record_write(group, None, &permit.transaction, xxh3_64(offset.metadata.as_bytes()))
             }),
             (_, Outcome::Refused(Refusal::Transaction { reason: TransactionRefusal::Finished })) => {
-                self.coverage.note(Seen::WriteOvertaken);
+                self.coverage.note(CoverageEvent::WriteOvertaken);
                 Ok(())
             }
             (Command::Log { command: LogCommand::EvictProducers { .. }, .. }, Outcome::ProducersExpired) => {
-                self.coverage.note(Seen::ProducersEvicted);
+                self.coverage.note(CoverageEvent::ProducersEvicted);
                 Ok(())
             }
             (Command::CloseLogs { generations }, _) => {
@@ -128,13 +128,19 @@ impl World {
                 return Err(Violation::of("a participant never refuses a decision", seen));
             }
             TransactionCommand::End { id, end: end @ TransactionEnd::Committed, .. } => {
-                (id, *end, Seen::TransactionCommitted)
+                (id, *end, CoverageEvent::TransactionCommitted)
             }
-            TransactionCommand::Abort { id, .. } => (id, TransactionEnd::Aborted, Seen::TransactionTimedOut),
-            TransactionCommand::Init { id, .. } => (id, TransactionEnd::Aborted, Seen::TransactionFenced),
+            TransactionCommand::Abort { id, .. } => {
+                (id, TransactionEnd::Aborted, CoverageEvent::TransactionTimedOut)
+            }
+            TransactionCommand::Init { id, .. } => {
+                (id, TransactionEnd::Aborted, CoverageEvent::TransactionFenced)
+            }
             TransactionCommand::End { id, .. }
             | TransactionCommand::Join { id, .. }
-            | TransactionCommand::Done { id, .. } => (id, TransactionEnd::Aborted, Seen::TransactionAborted),
+            | TransactionCommand::Done { id, .. } => {
+                (id, TransactionEnd::Aborted, CoverageEvent::TransactionAborted)
+            }
             _ => return Ok(()),
         };
 
@@ -159,7 +165,7 @@ impl World {
     fn record_finish(&mut self, key: Key, group: GroupId, end: TransactionEnd) {
         let oracles = &mut self.oracles;
         let Some(part) = oracles.transactions.ledger.finish(key, group) else { return };
-        self.coverage.add(Seen::FinishedElsewhere, u64::from(key.0 != group));
+        self.coverage.add(CoverageEvent::FinishedElsewhere, u64::from(key.0 != group));
         for log in part.logs {
             let at = oracles.continuation.end(log);
             let batches = oracles.transactions.logs.ends(log, at, key, part.producer, end);
@@ -177,7 +183,7 @@ impl World {
         node: NodeId,
         log: LogId,
         from: Offset,
-        fetched: &Fetched,
+        fetched: &FetchedBatches,
     ) -> Result<()> {
         let mut served = BTreeMap::new();
         let mut next = None;
@@ -188,14 +194,15 @@ impl World {
                 let stored = self.oracles.transactions.logs.batch_at(log, read.last);
                 if let Some(stored) = stored.filter(|stored| is_control && stored.last == read.last) {
                     read.first = stored.first;
-                    served.insert(read.last, Served::Replacement);
-                    self.coverage.note(Seen::AbortedHidden);
+                    served.insert(read.last, ServedContent::Replacement);
+                    self.coverage.note(CoverageEvent::AbortedHidden);
                 } else {
                     self.oracles.read(node, log, read.first, std::slice::from_ref(batch))?;
                     // Compaction may leave a batch without records.
                     let has_records = BatchHeader::parse(batch).is_ok_and(|header| header.record_count > 0);
-                    served
-                        .extend(stored.filter(|_| has_records).map(|stored| (stored.last, Served::Records)));
+                    served.extend(
+                        stored.filter(|_| has_records).map(|stored| (stored.last, ServedContent::Records)),
+                    );
                 }
 
                 offset_density::follows(node, log, from, next, may_lack, &read)?;
@@ -208,7 +215,7 @@ impl World {
         logs.read_committed(node, log, from..end, may_lack, &served, ledger)?;
 
         let is_searched = served.keys().any(|last| *last >= may_lack && logs.needs_search(log, *last));
-        self.coverage.add(Seen::OutcomeSearched, u64::from(is_searched));
+        self.coverage.add(CoverageEvent::OutcomeSearched, u64::from(is_searched));
         // A trim may pass an open transaction.
         let stable = fetched.last_stable_offset;
         let start = fetched.log_start;

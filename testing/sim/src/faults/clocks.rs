@@ -10,7 +10,7 @@ use tidelog_wire::ids::{LogId, NodeId, TimestampMs};
 use tidelog_wire::lengths::narrow;
 
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::node::SimNode;
 use crate::oracle::{Result, holds};
 use crate::settings::{OperatorKind, Settings};
@@ -122,11 +122,15 @@ impl World {
                 self.set_wrong_clocks(0);
             }
             Plan::Minority(_) => {
-                self.coverage.note(if error > 0 { Seen::ClockAhead } else { Seen::ClockBehind });
+                self.coverage.note(if error > 0 {
+                    CoverageEvent::ClockAhead
+                } else {
+                    CoverageEvent::ClockBehind
+                });
                 self.set_wrong_clocks(error);
             }
             Plan::Jumps if !is_wrong && all_know => {
-                self.coverage.note(Seen::AllClocksJump);
+                self.coverage.note(CoverageEvent::AllClocksJump);
                 self.set_wrong_clocks(error);
             }
             Plan::All | Plan::Jumps | Plan::Right => {}
@@ -144,7 +148,7 @@ impl World {
 
         let can_tell = |state: &SimNode| state.handle().is_some_and(|handle| handle.cluster_time().is_some());
         if !self.clocks.is_small && self.nodes.values().all(|state| state.id == node || can_tell(state)) {
-            self.coverage.note(Seen::StartDuringJump);
+            self.coverage.note(CoverageEvent::StartDuringJump);
         } else {
             self.set_wrong_clocks(0);
         }
@@ -157,7 +161,7 @@ impl World {
             let Some(handle) = running.handle.clone().filter(|handle| handle.time_doubt().is_some()) else {
                 continue;
             };
-            self.coverage.note(Seen::TimeConfirmed);
+            self.coverage.note(CoverageEvent::TimeConfirmed);
             running.process.spawn(Box::pin(async move {
                 // The operator tries again later.
                 let _confirmed = handle.confirm_time(time).await;

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 use crate::backups::Tool;
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::environment::configuration::{ALIAS, REGISTRY, SEGMENT_AGE, STORE, URL};
 use crate::environment::processes::Processes;
 use crate::node::Report;
@@ -41,7 +41,7 @@ pub(crate) struct SettingsOperator {
     chance: Chance,
     has_archive: bool,
     commands: u64,
-    running: Option<Running>,
+    running: Option<RunningChange>,
     /// The registries of the changes that must never take effect.
     refused: BTreeSet<String>,
     /// Whether a command with an unknown outcome may still overtake later ones.
@@ -49,7 +49,7 @@ pub(crate) struct SettingsOperator {
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningChange {
     /// `None` for a revert.
     registry: Option<String>,
     result: oneshot::Receiver<Result<Answer, RequestError>>,
@@ -107,7 +107,7 @@ impl SettingsOperator {
         let executor: &dyn Executor = &self.tool.process;
         let result =
             executor.start(Box::pin(async move { tool.call(Request::Config(request), Bytes::new()).await }));
-        self.running = Some(Running { registry, result });
+        self.running = Some(RunningChange { registry, result });
     }
 
     fn ended(
@@ -150,9 +150,9 @@ impl World {
                     let text = format!("{:?}: {:?}", running.registry, result.as_ref().map(drop));
                     self.trace.words(self.schedule.now(), "cluster_settings", &text);
                     self.coverage.note(if result.is_ok() {
-                        Seen::ClusterSettingChanged
+                        CoverageEvent::ClusterSettingChanged
                     } else {
-                        Seen::ClusterSettingRefused
+                        CoverageEvent::ClusterSettingRefused
                     });
                     operator.ended(running.registry, &result)?;
                     pause = operator.chance.below(PAUSE_MICROS);

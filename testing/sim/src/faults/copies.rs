@@ -21,7 +21,7 @@ use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_node::runtime::{NodeHandle, Start};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::keys::{MASTERS_MAX, master_keys};
 use crate::node::SimNode;
 use crate::settings::OperatorKind;
@@ -61,7 +61,7 @@ impl World {
         let Some(node) = self.chance.pick(&able) else { return false };
         let Some(copy) = self.copies.remove(&node) else { return false };
         self.trace.note(self.schedule.now(), "put_back", &[("node", node.get())]);
-        self.coverage.note(Seen::DiskPutBack);
+        self.coverage.note(CoverageEvent::DiskPutBack);
         self.links.watch();
         self.kill(node, Crash::LoseUnsynced);
 

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence};
 use tidelog_engine::storage::{OpenMode, Position, read_whole};
 use tidelog_state::cluster::{NodeState, Replication};
 use tidelog_state::machine::Catalogue;
@@ -16,7 +16,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ReplicaId};
 
 use super::FaultEnd;
 use super::focus::remove_files;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::evidence::FILE_BYTES_MAX;
 use crate::node::{DATA, FREE_BYTES};
 use crate::oracle::Violation;
@@ -52,18 +52,18 @@ impl World {
         let files = self.nodes.get(&node).map(|state| state.disk.files()).unwrap_or_default();
         let is_listed = files.iter().any(|file| file.starts_with(&dir));
         let faults = match (is_start, self.chance.below(5)) {
-            (true, 0 | 1) => vec![(Operation::Read, Failure::Io, checkpoints, Lasting::Always)],
-            (true, 2) => vec![(Operation::List, Failure::Io, checkpoints, Lasting::Once)],
+            (true, 0 | 1) => vec![(Operation::Read, Failure::Io, checkpoints, Recurrence::Always)],
+            (true, 2) => vec![(Operation::List, Failure::Io, checkpoints, Recurrence::Once)],
             // A start syncs the directory first. Later, a failed sync ends the process.
-            (true, 3) if is_listed => vec![(Operation::SyncDir, Failure::Io, checkpoints, Lasting::Once)],
-            (true, _) => vec![(Operation::Open, Failure::Io, raft_log, Lasting::Once)],
-            (false, 0) => vec![(Operation::Create, Failure::NoHandles, checkpoints, Lasting::Once)],
+            (true, 3) if is_listed => vec![(Operation::SyncDir, Failure::Io, checkpoints, Recurrence::Once)],
+            (true, _) => vec![(Operation::Open, Failure::Io, raft_log, Recurrence::Once)],
+            (false, 0) => vec![(Operation::Create, Failure::NoHandles, checkpoints, Recurrence::Once)],
             (false, 1) => vec![
-                (Operation::Write, Failure::Io, "logs/".to_owned(), Lasting::Once),
+                (Operation::Write, Failure::Io, "logs/".to_owned(), Recurrence::Once),
                 // The restart of the replica reads the raft log.
-                (Operation::Open, Failure::Io, "raft/group-".to_owned(), Lasting::Always),
+                (Operation::Open, Failure::Io, "raft/group-".to_owned(), Recurrence::Always),
             ],
-            (false, _) => vec![(Operation::Write, Failure::Io, "logs/".to_owned(), Lasting::Once)],
+            (false, _) => vec![(Operation::Write, Failure::Io, "logs/".to_owned(), Recurrence::Once)],
         };
 
         let Some(state) = self.nodes.get_mut(&node) else { return false };
@@ -122,7 +122,7 @@ impl World {
         }
 
         self.trace.note(self.schedule.now(), "damage_raft_log", &fields);
-        self.coverage.note(Seen::RaftLogDamaged);
+        self.coverage.note(CoverageEvent::RaftLogDamaged);
         self.crash(node, Crash::LoseUnsynced);
         self.lost_replica(node, group, replica);
         self.mark_damaged(node, group, replica)?;
@@ -140,7 +140,7 @@ impl World {
         group: GroupId,
         replica: ReplicaId,
     ) -> Result<(), Violation> {
-        self.coverage.note(Seen::CheckpointsLost);
+        self.coverage.note(CoverageEvent::CheckpointsLost);
         self.crash(node, Crash::LoseUnsynced);
         // A replica that never had data begins again, with its votes.
         let held = self.oracles.raft_logs.of(node, group);
@@ -248,14 +248,14 @@ impl World {
 
         let position = self.chance.between(0, last);
         let (done, seen) = if may_lose_block && position.is_multiple_of(3) {
-            (state.disk.spoil(path, position..position + 1), Seen::BlockUnreadable)
+            (state.disk.spoil(path, position..position + 1), CoverageEvent::BlockUnreadable)
         } else {
-            (state.disk.flip_bit(path, Position(position), FLIPPED_BIT), Seen::SegmentDamaged)
+            (state.disk.flip_bit(path, Position(position), FLIPPED_BIT), CoverageEvent::SegmentDamaged)
         };
         if done.is_err() {
             return;
         }
-        if seen == Seen::BlockUnreadable {
+        if seen == CoverageEvent::BlockUnreadable {
             state.spoiled_files.insert(path.clone());
         }
 
@@ -282,7 +282,7 @@ impl World {
         let length = self.chance.between(12_000_000, 25_000_000);
         if let Some(running) = self.running(node).map(|running| running.process.number).filter(|_| hangs) {
             self.processes.hang(running, "checkpointer", length);
-            self.coverage.note(Seen::CheckpointsHang);
+            self.coverage.note(CoverageEvent::CheckpointsHang);
         }
     }
 

@@ -6,16 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence};
 use tidelog_node::placement::refuse_removal;
-use tidelog_state::cluster::{GroupPlacement, Want};
+use tidelog_state::cluster::{GroupPlacement, WantedRole};
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId};
 
 use super::FaultEnd;
 use super::second_machine::SecondMachine;
 use super::zones::Outage;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::node::{DATA, SimNode};
 use crate::oracle::Violation;
 use crate::schedule::Micros;
@@ -27,7 +27,7 @@ const CHOICE_MICROS: u64 = 2_600_000;
 
 /// What a run with a focus remembers.
 #[derive(Debug, Default)]
-pub(crate) struct Focused {
+pub(crate) struct FocusState {
     /// Another machine that runs with the id of a node.
     pub(super) second_machine: Option<SecondMachine>,
     /// Files that must stay on the disks of their nodes, because a group has no majority.
@@ -65,7 +65,7 @@ impl World {
                 let kind = self.chance.pick(&[FaultKind::Isolate, FaultKind::Isolate, FaultKind::CutLink]);
                 let node = self.chance.pick(&self.node_ids());
                 let is_cut = kind.zip(node).is_some_and(|(kind, node)| self.cut_links(kind, node));
-                self.coverage.add(Seen::LongCut, u64::from(is_cut));
+                self.coverage.add(CoverageEvent::LongCut, u64::from(is_cut));
                 return Ok(());
             }
             Focus::LateMessages => {
@@ -114,7 +114,7 @@ impl World {
         let Some(state) = self.chance.pick(&nodes).and_then(|node| self.nodes.get_mut(&node)) else { return };
         state.refuses = true;
         state.disk.inject(Fault::next(Operation::Write, Failure::Io).on_path("logs/"));
-        self.coverage.note(Seen::RefuseDisk);
+        self.coverage.note(CoverageEvent::RefuseDisk);
     }
 
     /// The state machines of a random node do nothing for a while, as if their writes waited for the disk.
@@ -125,7 +125,7 @@ impl World {
         if let Some(running) = node.and_then(|node| self.running(node)).map(|running| running.process.number)
         {
             self.processes.hang(running, "apply", length);
-            self.coverage.note(Seen::ApplyHangs);
+            self.coverage.note(CoverageEvent::ApplyHangs);
         }
     }
 
@@ -181,7 +181,7 @@ impl World {
             return self.restart(node);
         };
         if refuse_removal(&catalogue, node, &self.links.members_of(leader)).is_some() {
-            self.coverage.note(Seen::RemovalRefused);
+            self.coverage.note(CoverageEvent::RemovalRefused);
             return self.restart(node);
         }
         self.give_up_machine(node);
@@ -219,7 +219,7 @@ impl World {
         for digit in 1..=9 {
             let path = format!("/checkpoints/{digit}");
             let fault = Fault::next(Operation::Create, Failure::NoHandles).on_path(&path);
-            state.disk.inject(Fault { lasting: Lasting::Always, ..fault });
+            state.disk.inject(Fault { lasting: Recurrence::Always, ..fault });
         }
     }
 
@@ -234,7 +234,7 @@ impl World {
                 continue;
             }
 
-            self.coverage.note(Seen::InstallationInterrupted);
+            self.coverage.note(CoverageEvent::InstallationInterrupted);
             self.crash(node, Crash::ProcessOnly);
             self.disk_works(node);
             if let Some(group) = self.chance.pick(&begun).filter(|_| self.chance.one_in(2)) {
@@ -262,8 +262,9 @@ impl World {
     /// and none can get there. The catalogue must know whose vote is left, or it could not give the group up.
     pub(super) fn is_worthless(&self, catalogue: &Catalogue, group: GroupId) -> bool {
         let knows_voters = |placement: &GroupPlacement| {
-            let votes =
-                |voter| placement.replicas.get(voter).is_some_and(|replica| replica.want == Want::Voter);
+            let votes = |voter| {
+                placement.replicas.get(voter).is_some_and(|replica| replica.want == WantedRole::Voter)
+            };
             let reported = placement.reported.as_ref();
             reported.is_none_or(|members| members.outgoing.is_empty() && members.voters.iter().all(votes))
         };
@@ -282,8 +283,14 @@ impl World {
 
         self.settings.focus == Some(Focus::OnlyReplicas)
             && !may_grow_into_it
-            && self.schedule.now() > self.focused.one_replica_asked.after(CHOICE_MICROS)
             && catalogue.channels().all(|channel| channel.logs_on(group).next().is_none())
+    }
+
+    /// Whether a request for a channel with one replica may still be on its way. The cluster could place that channel on any
+    /// node, so no node may lose its disk now.
+    pub(super) fn may_place_only_replica(&self) -> bool {
+        self.settings.focus == Some(Focus::OnlyReplicas)
+            && self.schedule.now() <= self.focused.one_replica_asked.after(CHOICE_MICROS)
     }
 
     /// Whether the admin may request a channel with one replica. Not while a node has lost its disk and

@@ -1,6 +1,6 @@
 //! Runs whose nodes found their cluster by the founding rule.
 //!
-//! 1. Until a group has its first leader, machines crash, links are cut, and one disk may be wiped.
+//! 1. Until a raft group has its first leader, machines crash, links are cut, and one disk may be wiped.
 //! 2. Every later start has the same configuration, also on an empty disk. A node that is added lists
 //!    the first hosts and itself.
 //! 3. A checker demands that all disks belong to one cluster, and that every host is among its founders.
@@ -12,7 +12,7 @@ use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_node::runtime::{FoundingPlan, NodeHandle, Start};
 use tidelog_wire::ids::NodeId;
 
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::oracle::Violation;
 use crate::settings::FaultKind;
 use crate::world::{Event, World};
@@ -44,7 +44,7 @@ impl World {
 
     /// Begins one trouble and schedules the next, until the cluster has a leader.
     pub(crate) fn disturb_founding(&mut self) {
-        if self.coverage.of(Seen::Elected) > 0 || self.schedule.now().0 > TROUBLE_MICROS {
+        if self.coverage.of(CoverageEvent::Elected) > 0 || self.schedule.now().0 > TROUBLE_MICROS {
             return;
         }
 
@@ -54,7 +54,7 @@ impl World {
         let (Some(node), Some(kind)) = (self.chance.pick(&nodes), self.chance.pick(&TROUBLES)) else {
             return;
         };
-        let has_wiped = self.coverage.of(Seen::FoundingWiped) > 0;
+        let has_wiped = self.coverage.of(CoverageEvent::FoundingWiped) > 0;
 
         if self.settings.focus.is_none() && self.settings.nodes >= 3 && !has_wiped && self.chance.one_in(3) {
             // The decider is the most interesting one.
@@ -64,7 +64,7 @@ impl World {
             }
 
             self.trace.note(self.schedule.now(), "wipe_in_founding", &[("node", node.get())]);
-            self.coverage.note(Seen::FoundingWiped);
+            self.coverage.note(CoverageEvent::FoundingWiped);
             self.kill(node, Crash::LoseUnsynced);
             self.oracles.raft_logs.lost(node);
             self.oracles.amnesia.lost(node);
@@ -74,7 +74,7 @@ impl World {
 
         self.trace.note(self.schedule.now(), kind.name(), &[("node", node.get())]);
         let struck = self.strike(kind, node);
-        self.coverage.add(Seen::FoundingDisturbed, u64::from(struck));
+        self.coverage.add(CoverageEvent::FoundingDisturbed, u64::from(struck));
     }
 
     /// Compares the catalogues of the running nodes.

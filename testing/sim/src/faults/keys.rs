@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 use super::FaultEnd;
 use crate::backups::{Backups, Tool};
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::environment::processes::Processes;
 use crate::keys::{MARKER, MASTERS_MAX, key_files, master_id, master_keys};
 use crate::node::{DATA, Report, copy_of};
@@ -121,7 +121,7 @@ impl World {
                 self.trace.words(self.schedule.now(), "keys", &format!("{step:?}: {result:?}"));
                 operator.attempt = None;
                 operator.error = result.err();
-                self.coverage.add(Seen::KeysRepeated, u64::from(operator.error.is_some()));
+                self.coverage.add(CoverageEvent::KeysRepeated, u64::from(operator.error.is_some()));
                 Some(if operator.error.is_some() {
                     RETRY_MICROS
                 } else {
@@ -146,10 +146,10 @@ impl World {
             Step::Enable => self.oracles.encryption.marker = Some(MARKER),
             Step::Rotate(_) => {
                 operator.superseded = std::mem::take(&mut operator.rotating);
-                self.coverage.note(Seen::KeysRotated);
+                self.coverage.note(CoverageEvent::KeysRotated);
             }
             Step::Retire(old) => {
-                self.coverage.note(Seen::KeyRetired);
+                self.coverage.note(CoverageEvent::KeyRetired);
                 // A backup needs the key for a channel that was deleted before the rotation.
                 let began = self.backups.as_ref().and_then(Backups::first_began);
                 if began.is_some_and(|began| self.oracles.backups.has_deleted_since(began)) {
@@ -166,7 +166,8 @@ impl World {
             && let Some(running) = &mut state.running
         {
             running.has_lost_key_files = true;
-            self.coverage.add(Seen::KeyFileDamaged, damage_key_files(&state.disk, &mut operator.chance));
+            self.coverage
+                .add(CoverageEvent::KeyFileDamaged, damage_key_files(&state.disk, &mut operator.chance));
         }
         operator.chance.below(self.settings.encryption.pause_micros)
     }
@@ -221,10 +222,10 @@ impl World {
         if let Some((kind, fault)) = chance.pick(&faults)
             && self.settings.faults.iter().any(|(active, _)| *active == kind)
             && !self.calm
-            && self.coverage.of(Seen::KeysDisturbed) < DISTURBANCES_MAX
+            && self.coverage.of(CoverageEvent::KeysDisturbed) < DISTURBANCES_MAX
             && chance.one_in(8)
         {
-            self.coverage.note(Seen::KeysDisturbed);
+            self.coverage.note(CoverageEvent::KeysDisturbed);
             self.schedule.after(chance.below(10_000), Event::FaultEnd(fault));
         }
     }
@@ -242,12 +243,12 @@ impl World {
             let wrong = master_keys(chance.one_in(2).then_some(MASTERS_MAX));
             let refused = state.refused_start(&self.settings, wrong);
             refused.map_err(|seen| Violation::of(REFUSED, format!("node {node}: {seen}")))?;
-            self.coverage.note(Seen::WrongMasterKey);
+            self.coverage.note(CoverageEvent::WrongMasterKey);
         }
 
         if chance.one_in(4) {
             self.trace.note(self.schedule.now(), "damage_key_files", &[("node", node.get())]);
-            self.coverage.add(Seen::KeyFileDamaged, damage_key_files(&state.disk, chance));
+            self.coverage.add(CoverageEvent::KeyFileDamaged, damage_key_files(&state.disk, chance));
         }
         Ok(())
     }

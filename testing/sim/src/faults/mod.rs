@@ -24,7 +24,7 @@ use tidelog_node::runtime::Executor;
 use tidelog_wire::ids::NodeId;
 
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::evidence::RAFT_LOG;
 use crate::node::Report;
 use crate::oracle::Violation;
@@ -286,7 +286,7 @@ impl World {
                 }
 
                 let is_running = self.running(node).is_some();
-                self.coverage.add(Seen::ReviveThenCut, u64::from(is_running));
+                self.coverage.add(CoverageEvent::ReviveThenCut, u64::from(is_running));
                 self.kill(node, Crash::LoseUnsynced);
                 self.restart(node);
                 let length = self.chance.between(500_000, 2_500_000);

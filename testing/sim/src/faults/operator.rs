@@ -1,4 +1,4 @@
-//! The operator: changes of the cluster by people, and permanent losses. Nodes join and leave, groups
+//! The operator: changes of the cluster by people, and permanent losses. Nodes join and leave, raft groups
 //! are created, disks and raft logs are lost, and old copies of disks are restored ([`super::copies`]).
 //!
 //! The operator follows the documentation and relies on the "ready" state. Before a disk is removed, it
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tidelog_engine::storage::OpenMode;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_node::placement::refuse_removal;
-use tidelog_node::runtime::{Executor, GivenUp, NodeHandle, Readiness, Reformat, Start};
+use tidelog_node::runtime::{DiscardedState, Executor, NodeHandle, Readiness, Reformat, Start};
 use tidelog_state::cluster::{GroupPlacement, NodeState, Replication, UNBOUND};
 use tidelog_state::command::{Command, MetaCommand};
 use tidelog_state::machine::Catalogue;
@@ -23,7 +23,7 @@ use tidelog_state::versions::TEST_APPLY_VERSION;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::scaling::moves_only_replica;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::evidence::RAFT_LOG;
 use crate::node::Report;
 use crate::oracle::Violation;
@@ -128,7 +128,7 @@ impl World {
         }
 
         self.next_node = number.saturating_add(1);
-        self.coverage.note(Seen::NodeAdded);
+        self.coverage.note(CoverageEvent::NodeAdded);
         self.trace.note(self.schedule.now(), "add_node", &[("node", number)]);
         self.join_with_new_disk(NodeId(number));
         self.hamper_installations(NodeId(number));
@@ -150,7 +150,7 @@ impl World {
             .collect();
         let Some(node) = self.chance.pick(&active) else { return };
         if refuse_removal(&catalogue, node, &self.links.members_of(leader)).is_some() {
-            self.coverage.note(Seen::RemovalRefused);
+            self.coverage.note(CoverageEvent::RemovalRefused);
             return;
         }
 
@@ -159,7 +159,7 @@ impl World {
             return;
         }
 
-        self.coverage.note(Seen::NodeDrained);
+        self.coverage.note(CoverageEvent::NodeDrained);
         self.trace.note(self.schedule.now(), "drain", &[("node", node.get())]);
         self.change_asked = self.schedule.now();
         self.ask(leader, MetaCommand::DrainNode { node });
@@ -197,7 +197,7 @@ impl World {
     /// Removes a failed machine from the cluster.
     pub(super) fn give_up_machine(&mut self, node: NodeId) {
         self.trace.note(self.schedule.now(), "remove_failed", &[("node", node.get())]);
-        self.coverage.note(Seen::FailedRemoved);
+        self.coverage.note(CoverageEvent::FailedRemoved);
         self.kill(node, Crash::LoseUnsynced);
         let sessions = self.nodes.remove(&node).map_or(0, |state| state.sessions);
         self.copies.remove(&node);
@@ -264,7 +264,7 @@ impl World {
         let replication = if auto { Replication::Auto } else { Replication::Fixed(fixed) };
         let group = catalogue.next_group();
         self.trace.note(self.schedule.now(), "add_group", &[("group", group.get())]);
-        self.coverage.note(Seen::GroupAdded);
+        self.coverage.note(CoverageEvent::GroupAdded);
         self.ask(leader, MetaCommand::CreateGroup { group, replication, nodes });
     }
 
@@ -280,7 +280,7 @@ impl World {
             };
             if self.handle(node).is_some_and(is_it) {
                 self.trace.note(self.schedule.now(), "switch_off", &[("node", node.get())]);
-                self.coverage.note(Seen::NodeLeft);
+                self.coverage.note(CoverageEvent::NodeLeft);
                 self.kill(node, Crash::ProcessOnly);
                 self.nodes.remove(&node);
                 self.copies.remove(&node);
@@ -296,7 +296,7 @@ impl World {
                 |handle: &NodeHandle| handle.unknown_because().is_some_and(|why| why.starts_with(RETIRED));
             if self.handle(node).is_some_and(retired) {
                 self.trace.note(self.schedule.now(), "rejoin", &[("node", node.get())]);
-                self.begin_anew(node, GivenUp::Everything);
+                self.begin_anew(node, DiscardedState::Everything);
             }
         }
     }
@@ -307,8 +307,8 @@ impl World {
     /// The disk of the node has lost nothing.
     pub(crate) fn rejoins(&mut self, node: NodeId, reformat: &Reformat) -> Result<(), Violation> {
         self.trace.words(self.schedule.now(), "begin_anew", &format!("node {node}: {}", reformat.why));
-        self.coverage.note(Seen::BeganAnew);
-        self.coverage.add(Seen::StaleNode, u64::from(reformat.why.starts_with("E1126")));
+        self.coverage.note(CoverageEvent::BeganAnew);
+        self.coverage.add(CoverageEvent::StaleNode, u64::from(reformat.why.starts_with("E1126")));
         if !self.nodes.get(&node).is_some_and(|state| state.has_lost) {
             let seen = format!("node {node} gives up its state: {}", reformat.why);
             return Err(Violation::of("a node gives up only what its disk has lost", seen));
@@ -317,7 +317,7 @@ impl World {
         Ok(())
     }
 
-    fn begin_anew(&mut self, node: NodeId, given_up: GivenUp) {
+    fn begin_anew(&mut self, node: NodeId, given_up: DiscardedState) {
         self.untold.remove(&node);
         self.kill(node, Crash::ProcessOnly);
         self.lost(node);
@@ -419,7 +419,7 @@ impl World {
         match loss {
             Loss::Disk => self.wipe(&self.can_be_wiped()),
             Loss::DiskInTurn => {
-                self.coverage.note(Seen::ReplacedInTurn);
+                self.coverage.note(CoverageEvent::ReplacedInTurn);
                 self.wipe(&able);
             }
             Loss::RaftLog => return self.lose_raft_log(&able),
@@ -448,6 +448,10 @@ impl World {
 
     /// The nodes that are not the only voter of a group that `matters`.
     fn nodes_without_only_voter(&self, matters: impl Fn(&Catalogue, GroupId) -> bool) -> Vec<NodeId> {
+        if self.may_place_only_replica() {
+            return Vec::new();
+        }
+
         let Some((_, catalogue)) = self.best_catalogue() else { return Vec::new() };
         let has_vote_alone = |node: &NodeId| {
             let alone = |placement: &GroupPlacement| {
@@ -494,7 +498,7 @@ impl World {
             self.cut_all_power();
         }
 
-        self.coverage.note(Seen::Wiped);
+        self.coverage.note(CoverageEvent::Wiped);
         let old = self.handle(node).map(|handle| handle.identity().incarnation);
         self.kill(node, Crash::LoseUnsynced);
         self.shelve(node, old);
@@ -506,7 +510,7 @@ impl World {
     fn lose_raft_log(&mut self, able: &[NodeId]) -> Result<(), Violation> {
         let Some(node) = self.chance.pick(able) else { return Ok(()) };
         self.trace.note(self.schedule.now(), "lose_raft_log", &[("node", node.get())]);
-        self.coverage.note(Seen::RaftLogLost);
+        self.coverage.note(CoverageEvent::RaftLogLost);
         self.crash(node, Crash::LoseUnsynced);
 
         let forgot = self.oracles.raft_logs.replicas_on(node);
@@ -521,7 +525,7 @@ impl World {
             .get(&GroupId::META)
             .is_some_and(|meta| meta.members.replica_on(node).is_some() && !meta.members.count_only_on(node));
         let removed = if length > 0 && has_others && self.chance.one_in(3) {
-            self.coverage.note(Seen::RaftLogUnreadable);
+            self.coverage.note(CoverageEvent::RaftLogUnreadable);
             let position = self.chance.below(length);
             state.disk.spoil(path, position..position + 1)
         } else {

@@ -18,7 +18,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::FaultEnd;
 use crate::chance::Chance;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::settings::{FaultKind, ScalingKind, Settings};
 use crate::world::{Event, World};
 
@@ -31,7 +31,7 @@ const OUTAGE_MICROS: u64 = 14_000_000;
 
 /// What a run remembers of these changes.
 #[derive(Debug)]
-pub(crate) struct Scaling {
+pub(crate) struct ScalingState {
     chance: Chance,
     /// The children of the splits that the simulation has asked for.
     pub(crate) forced: BTreeSet<GroupId>,
@@ -39,7 +39,7 @@ pub(crate) struct Scaling {
     pub(crate) dead: Option<NodeId>,
 }
 
-impl Scaling {
+impl ScalingState {
     pub(crate) const fn of(settings: &Settings) -> Self {
         Self { chance: Chance::new(settings.seed).fork(591), forced: BTreeSet::new(), dead: None }
     }
@@ -94,7 +94,7 @@ impl World {
     }
 
     fn any_split(&mut self, catalogue: &Catalogue) -> Option<MetaCommand> {
-        let Scaling { chance, forced, .. } = &mut self.scaling;
+        let ScalingState { chance, forced, .. } = &mut self.scaling;
         let all: Vec<_> = catalogue.channels().flat_map(|channel| channel.logs()).collect();
         let (first, group) = chance.pick(&all).filter(|_| forced.len() < FORCED_SPLITS_MAX)?;
         let chosen = all.into_iter().filter(|(log, of)| *of == group && (*log == first || chance.one_in(2)));
@@ -131,7 +131,7 @@ impl World {
     }
 
     pub(super) fn end_long_outage(&mut self) {
-        self.coverage.note(Seen::LongOutage);
+        self.coverage.note(CoverageEvent::LongOutage);
         if let Some(node) = self.scaling.dead.take() {
             self.restart(node);
         }
@@ -166,7 +166,7 @@ impl World {
 
         let kind = self.scaling.chance.pick(&kinds).filter(|_| !self.scaling.chance.one_in(5));
         self.trace.words(self.schedule.now(), "during_split", &format!("node {node}: {kind:?}"));
-        self.coverage.note(Seen::SplitDisturbed);
+        self.coverage.note(CoverageEvent::SplitDisturbed);
         if let Some(kind) = kind {
             let struck = self.strike(kind, node);
             self.coverage.add(kind.seen(), u64::from(struck));

@@ -9,7 +9,7 @@ use tidelog_node::runtime::{NodeHandle, Start};
 use tidelog_wire::ids::{Incarnation, NodeId};
 
 use super::FaultEnd;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::node::SimNode;
 use crate::oracle::Violation;
 use crate::world::{Event, World};
@@ -36,7 +36,7 @@ impl World {
         let known = self.handle(node).map(NodeHandle::identity).filter(|_| is_member);
         let Some(known) = known.filter(|_| self.focused.second_machine.is_none()) else { return };
         self.trace.note(self.schedule.now(), "second_machine", &[("node", node.get())]);
-        self.coverage.note(Seen::SecondMachine);
+        self.coverage.note(CoverageEvent::SecondMachine);
         self.kill(node, Crash::ProcessOnly);
 
         let start = self.start_of(node, Start::Join);

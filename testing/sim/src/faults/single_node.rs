@@ -1,4 +1,4 @@
-//! A cluster of one node loses the checkpoints of one group, or its part of the raft log.
+//! A cluster of one node loses the checkpoints of one raft group, or its part of the raft log.
 //!
 //! No other node has the data. `tidelog cluster recover` can rebuild the group from its log files, so the
 //! node must keep all of them, however many checkpoints its other groups write. The group does not work
@@ -11,7 +11,7 @@ use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::focus::remove_files;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::node::{DATA, SimNode};
 use crate::oracle::Violation;
 use crate::world::{Event, World};
@@ -39,7 +39,7 @@ impl World {
 
         let fields = [("node", node.get()), ("group", group.get())];
         self.trace.note(self.schedule.now(), "lose_part", &fields);
-        self.coverage.note(Seen::OnlyCopyDamaged);
+        self.coverage.note(CoverageEvent::OnlyCopyDamaged);
         self.crash(node, Crash::ProcessOnly);
         self.focused.kept_files.extend(files.into_iter().map(|file| (node, file)));
         self.lost_replica(node, group, replica);

@@ -2,7 +2,7 @@
 //!
 //! - Entries that a checkpoint covers are damaged on any number of nodes. That must cost nothing: no replica
 //!   halts, and all usual checks apply. A start, a read for a follower or a scrub finds the damage.
-//! - Entries after the checkpoints are damaged on several nodes, but each on one node only. The group must heal
+//! - Entries after the checkpoints are damaged on several nodes, but each on one node only. The raft group must heal
 //!   without an operator, and all usual checks apply.
 //! - In both cases, a third of the entries are unreadable instead.
 //! - A majority of a group loses its raft logs. The group then waits for an operator, so its replicas must
@@ -19,7 +19,7 @@ use tidelog_wire::fields::FieldReader;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 use tidelog_wire::lengths::{narrow, wide};
 
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::node::{DATA, SimNode};
 use crate::oracle::Violation;
 use crate::world::{Event, World};
@@ -87,7 +87,7 @@ impl World {
             }
         }
 
-        self.coverage.add(Seen::EntriesDamaged, u64::from(damaged.len() > 1));
+        self.coverage.add(CoverageEvent::EntriesDamaged, u64::from(damaged.len() > 1));
         if self.chance.one_in(4) {
             for node in damaged {
                 self.crash(node, Crash::ProcessOnly);
@@ -112,7 +112,7 @@ impl World {
         let is_unreadable = self.chance.one_in(3);
 
         state.mark_entry(group, replica, if is_unreadable { index | SimLog::UNREADABLE } else { index })?;
-        self.coverage.add(Seen::EntryUnreadable, u64::from(is_unreadable));
+        self.coverage.add(CoverageEvent::EntryUnreadable, u64::from(is_unreadable));
         let fields = [("node", node.get()), ("group", group.get()), ("index", index)];
         self.trace.note(self.schedule.now(), "damage_entry", &fields);
         Some(())
@@ -144,7 +144,7 @@ impl World {
             let is_unreadable = self.chance.one_in(3) && self.has_next_of_same_term(*node, group, index);
             let damage = if is_unreadable { SimNode::spoil_entry } else { SimNode::damage_entry };
             let replica = self.nodes.get(node).and_then(|state| damage(state, group, index));
-            self.coverage.add(Seen::EntryUnreadable, u64::from(is_unreadable));
+            self.coverage.add(CoverageEvent::EntryUnreadable, u64::from(is_unreadable));
             if let Some(replica) = replica {
                 self.focused.damaged.entry((group, replica)).or_default().push(index);
             }
@@ -153,7 +153,7 @@ impl World {
             self.trace.note(self.schedule.now(), "damage_uncovered_entry", &fields);
         }
 
-        self.coverage.add(Seen::UncoveredEntriesDamaged, u64::from(count > 1));
+        self.coverage.add(CoverageEvent::UncoveredEntriesDamaged, u64::from(count > 1));
         true
     }
 
@@ -223,7 +223,7 @@ impl World {
         }
 
         self.trace.note(self.schedule.now(), "damage_majority", &[("group", group.get())]);
-        self.coverage.note(Seen::MajorityDamaged);
+        self.coverage.note(CoverageEvent::MajorityDamaged);
         for node in nodes {
             let Some(replica) = self.oracles.raft_logs.of(node, group).map(|held| held.replica) else {
                 continue;

@@ -1,7 +1,7 @@
 //! Machines that boot with a wrong volume: with none, or with one that the cluster has retired.
 //!
 //! - **No volume.** Up to three machines run on empty directories for some seconds, at once or one after the other,
-//!   whatever their groups need. No operator helps. If the cluster admits such a directory, it becomes the disk of
+//!   whatever their raft groups need. No operator helps. If the cluster admits such a directory, it becomes the disk of
 //!   its node. Otherwise the volume returns. The usual checks then demand every record and every group.
 //!   One node always keeps its replicas. Otherwise the empty hosts would found a second cluster, as the rule demands.
 //! - **A retired volume.** It returns for some seconds, and may restart meanwhile. Once it has said that it is
@@ -20,7 +20,7 @@ use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
 
 use super::operator::RETIRED;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::keys::{MASTERS_MAX, master_keys};
 use crate::node::{FREE_BYTES, Report, SimNode};
 use crate::oracle::Violation;
@@ -123,7 +123,7 @@ impl World {
         let kind = Kind::Missing(self.handle(node)?.identity().incarnation);
         let disk = SimDisk::new(self.chance.draw());
         let length = self.chance.between(5_000_000, 10_000_000);
-        self.boot(node, disk, kind, length, Seen::NoVolume);
+        self.boot(node, disk, kind, length, CoverageEvent::NoVolume);
         Some(())
     }
 
@@ -149,7 +149,7 @@ impl World {
         for (node, (old, disk)) in std::mem::take(&mut self.volumes.shelf) {
             if self.handle(node).is_some() && durable.iter().all(|catalogue| catalogue.is_retired(old)) {
                 let length = self.chance.between(1_500_000, 4_000_000);
-                self.boot(node, disk, Kind::Retired, length, Seen::RetiredReturned);
+                self.boot(node, disk, Kind::Retired, length, CoverageEvent::RetiredReturned);
             } else {
                 self.volumes.shelf.insert(node, (old, disk));
             }
@@ -157,7 +157,7 @@ impl World {
     }
 
     /// Reboots a machine with another disk, and without a flag.
-    fn boot(&mut self, node: NodeId, disk: SimDisk, kind: Kind, length_micros: u64, seen: Seen) {
+    fn boot(&mut self, node: NodeId, disk: SimDisk, kind: Kind, length_micros: u64, seen: CoverageEvent) {
         self.trace.note(self.schedule.now(), seen.name(), &[("node", node.get())]);
         self.coverage.note(seen);
         self.kill(node, Crash::LoseUnsynced);
@@ -202,7 +202,7 @@ impl World {
     /// Stops the machine if it has a wrong volume. Its next start has the right one.
     pub(crate) fn mount_right_volume(&mut self, node: NodeId) {
         let Some(wrong) = self.volumes.wrong.get(&node) else { return };
-        self.coverage.add(Seen::VolumeAwaited, u64::from(wrong.says("E1164")));
+        self.coverage.add(CoverageEvent::VolumeAwaited, u64::from(wrong.says("E1164")));
         self.trace.note(self.schedule.now(), "mount", &[("node", node.get())]);
         self.kill_on_wrong_volume(node, Crash::LoseUnsynced);
         self.volumes.wrong.remove(&node);
@@ -223,7 +223,7 @@ impl World {
             }
             if let Report::Started(handle) = report {
                 running.handle = Some(handle);
-                self.coverage.add(Seen::RetiredRestarted, u64::from(wrong.kind == Kind::Informed));
+                self.coverage.add(CoverageEvent::RetiredRestarted, u64::from(wrong.kind == Kind::Informed));
                 return wrong.check();
             }
         }
@@ -246,7 +246,7 @@ impl World {
         let Some(Kind::Missing(old)) = self.volumes.wrong.get(&node).map(|wrong| wrong.kind) else { return };
         if old != record.incarnation {
             self.trace.note(self.schedule.now(), "volume_replaced", &[("node", node.get())]);
-            self.coverage.note(Seen::VolumeReplaced);
+            self.coverage.note(CoverageEvent::VolumeReplaced);
             self.shelve(node, Some(old));
             self.lost(node);
             self.doomed.remove(&node);

@@ -4,7 +4,7 @@
 //! demands progress:
 //! 1. It waits until all nodes run and the cluster plans no more moves. The voters must be spread then.
 //! 2. It cuts the power of one zone.
-//! 3. Every group must have a leader, and producers must get acknowledgements. Only then the zone returns.
+//! 3. Every raft group must have a leader, and producers must get acknowledgements. Only then the zone returns.
 //!
 //! In a run with slow machines, these become slow when the first zone is lost, and stay so.
 
@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_node::placement::{is_settled, plan};
-use tidelog_state::cluster::Want;
+use tidelog_state::cluster::WantedRole;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId};
 
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::environment::processes::Slowness;
 use crate::oracle::{Violation, zone_spread};
 use crate::schedule::Micros;
@@ -64,9 +64,11 @@ impl World {
         let mut groups = catalogue.iter().flat_map(|catalogue| catalogue.groups()).map(|(group, _)| group);
         let unled = groups.find(|group| !self.leader(*group).is_some_and(|(_, status)| status.serves));
         let (survived, limit) = match self.settings.slowness {
-            None => (Seen::ZoneSurvived, PROGRESS_MICROS),
-            Some(Slowness::Disks { .. }) => (Seen::SlowDisksSurvived, SLOW_PROGRESS_MICROS),
-            Some(Slowness::Processors { .. }) => (Seen::SlowProcessorsSurvived, SLOW_PROGRESS_MICROS),
+            None => (CoverageEvent::ZoneSurvived, PROGRESS_MICROS),
+            Some(Slowness::Disks { .. }) => (CoverageEvent::SlowDisksSurvived, SLOW_PROGRESS_MICROS),
+            Some(Slowness::Processors { .. }) => {
+                (CoverageEvent::SlowProcessorsSurvived, SLOW_PROGRESS_MICROS)
+            }
         };
 
         if unled.is_none() && acknowledged > outage.acknowledged {
@@ -99,7 +101,7 @@ impl World {
         }
 
         self.trace.words(since, "lose_zone", &format!("{zone:?}"));
-        self.coverage.note(Seen::LoseZone);
+        self.coverage.note(CoverageEvent::LoseZone);
         if let Some(slowness) = self.settings.slowness {
             self.processes.slow_down(slowness);
         }
@@ -116,7 +118,7 @@ impl World {
     /// spread over the zones. Its plan is empty, because it may change only after its first election.
     fn split_needs_zone(&self, catalogue: &Catalogue, zone: Option<char>) -> bool {
         catalogue.groups().filter(|(group, _)| catalogue.is_splitting(*group)).any(|(_, placement)| {
-            let voters = placement.wanted().filter(|(_, replica)| replica.want == Want::Voter);
+            let voters = placement.wanted().filter(|(_, replica)| replica.want == WantedRole::Voter);
             let in_zone = voters.filter(|(_, replica)| self.settings.zone_of(replica.node) == zone);
             in_zone.count() * 2 >= placement.voters()
         })

@@ -17,12 +17,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::{Message, MessageType};
-use tidelog_consensus::core::Committed;
+use tidelog_consensus::core::CommittedEntry;
 use tidelog_engine::replica::Members;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex, ReplicaId};
 
-use super::history::{BatchName, History, Read};
-use super::raft::raft_logs::{Held, RaftLogs};
+use super::history::{BatchName, History, ReadBatch};
+use super::raft::raft_logs::{GroupLog, RaftLogs};
 use super::{Result, Violation, holds};
 
 const PROPERTY: &str = "acknowledged durability";
@@ -31,15 +31,15 @@ const MEMBERS_KEPT: usize = 2;
 
 /// The place and content of an acknowledged batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stands {
+pub(crate) struct BatchPlacement {
     pub(crate) first: Offset,
     pub(crate) last: Offset,
     /// Hash of the bytes that no node may change.
     pub(crate) content: u64,
 }
 
-impl Stands {
-    fn is(&self, name: BatchName, read: &Read) -> bool {
+impl BatchPlacement {
+    fn is(&self, name: BatchName, read: &ReadBatch) -> bool {
         read.name == Some(name) && read.last == self.last && read.content == self.content
     }
 }
@@ -76,7 +76,7 @@ impl Quorum {
 /// All acknowledgements of a run, and the voters of all groups.
 #[derive(Debug, Default)]
 pub(crate) struct AcknowledgedDurability {
-    batches: BTreeMap<LogId, BTreeMap<BatchName, Stands>>,
+    batches: BTreeMap<LogId, BTreeMap<BatchName, BatchPlacement>>,
     by_offset: BTreeMap<LogId, BTreeMap<Offset, BatchName>>,
     /// The voters of each group, by the index of the membership entry that set them.
     quorums: BTreeMap<GroupId, BTreeMap<RaftIndex, Quorum>>,
@@ -98,7 +98,7 @@ impl AcknowledgedDurability {
         node: NodeId,
         group: GroupId,
         message: &Message,
-        log: Option<&Held>,
+        log: Option<&GroupLog>,
     ) -> Result<()> {
         if message.get_msg_type() != MessageType::MsgAppendResponse || message.reject {
             return Ok(());
@@ -121,8 +121,13 @@ impl AcknowledgedDurability {
     ///
     /// # Errors
     /// No quorum has had the entry on disk.
-    pub(crate) fn committed(&mut self, group: GroupId, committed: &Committed, logs: &RaftLogs) -> Result<()> {
-        let Committed { index, term, members, entry, .. } = committed;
+    pub(crate) fn committed(
+        &mut self,
+        group: GroupId,
+        committed: &CommittedEntry,
+        logs: &RaftLogs,
+    ) -> Result<()> {
+        let CommittedEntry { index, term, members, entry, .. } = committed;
         let have = logs.replica_evidence(group, index.get(), term.get());
         let Some(quorums) = self.quorums.get_mut(&group) else { return Ok(()) };
         let first_of_leader = entry.context.is_empty() && entry.data.is_empty();
@@ -152,7 +157,7 @@ impl AcknowledgedDurability {
         &mut self,
         log: LogId,
         name: BatchName,
-        stands: Stands,
+        stands: BatchPlacement,
         history: &History,
     ) -> Result<()> {
         let broken = |seen: String| Err(Violation::of(PROPERTY, seen));
@@ -177,7 +182,7 @@ impl AcknowledgedDurability {
     ///
     /// # Errors
     /// A different batch was acknowledged at this offset.
-    pub(crate) fn read(&self, log: LogId, read: &Read) -> Result<()> {
+    pub(crate) fn read(&self, log: LogId, read: &ReadBatch) -> Result<()> {
         let acknowledged = self.by_offset.get(&log).and_then(|names| names.get(&read.first));
         let stands = acknowledged.and_then(|name| Some((*name, *self.batches.get(&log)?.get(name)?)));
         match stands.filter(|(name, stands)| !stands.is(*name, read)) {
@@ -235,12 +240,12 @@ mod tests {
     const GROUP: GroupId = GroupId(1);
     const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
 
-    fn stands(read: &Read) -> Stands {
-        Stands { first: read.first, last: read.last, content: read.content }
+    fn stands(read: &ReadBatch) -> BatchPlacement {
+        BatchPlacement { first: read.first, last: read.last, content: read.content }
     }
 
     /// An entry of term 1, and raft logs of `replicas` that have it on disk.
-    fn on_disk(index: u64, data: &'static [u8], replicas: &[u64]) -> (Committed, RaftLogs) {
+    fn on_disk(index: u64, data: &'static [u8], replicas: &[u64]) -> (CommittedEntry, RaftLogs) {
         let mut logs = RaftLogs::default();
         for replica in replicas {
             let write = GroupWrite { entries: vec![entry(index, 1, data)], ..GroupWrite::new(GROUP) };
@@ -251,7 +256,7 @@ mod tests {
         let entry = entry(index, 1, data);
         let index = RaftIndex(index);
         let term = Term(1);
-        (Committed { index, term, token: None, members: None, entry }, logs)
+        (CommittedEntry { index, term, token: None, members: None, entry }, logs)
     }
 
     fn with_voters(voters: &[u64], outgoing: &[u64]) -> AcknowledgedDurability {
@@ -285,7 +290,7 @@ mod tests {
         let mut checker = with_voters(&[1], &[]);
         let (change, logs) = on_disk(2, b"change", &[1]);
         let both = [1, 2].map(|id| (ReplicaId(id), NodeId(id)));
-        let change = Committed { members: Some(Members::of_voters(both.into())), ..change };
+        let change = CommittedEntry { members: Some(Members::of_voters(both.into())), ..change };
         assert_eq!(checker.committed(GROUP, &change, &logs), Ok(()));
 
         let (first, logs) = on_disk(3, b"", &[1]);
@@ -301,7 +306,7 @@ mod tests {
         let checker = AcknowledgedDurability::default();
         let mut message = Message { from: 1, index: 5, ..Message::default() };
         message.set_msg_type(MessageType::MsgAppendResponse);
-        let held = |durable| Held { durable, ..Held::default() };
+        let held = |durable| GroupLog { durable, ..GroupLog::default() };
         assert_eq!(checker.sent(NodeId(0), GROUP, &message, Some(&held(5))), Ok(()));
         assert!(checker.sent(NodeId(0), GROUP, &message, Some(&held(4))).is_err());
         assert!(checker.sent(NodeId(0), GROUP, &message, None).is_err());
@@ -310,7 +315,7 @@ mod tests {
     /// Regression: the checker took an answer of an earlier term for the acknowledgement of a lost entry.
     #[test]
     fn an_answer_may_name_entries_that_a_later_leader_has_replaced() {
-        let mut held = Held::default();
+        let mut held = GroupLog::default();
         held.take(&GroupWrite { entries: vec![entry(4, 2, b"")], ..GroupWrite::new(GROUP) });
         held.durable = 4;
 
@@ -342,7 +347,7 @@ mod tests {
             "the log ends before the last record of the batch"
         );
 
-        let elsewhere = Stands { first: Offset(8), ..stands(&read) };
+        let elsewhere = BatchPlacement { first: Offset(8), ..stands(&read) };
         assert!(checker.acknowledged(LOG, name, elsewhere, &history).is_err(), "acknowledged at two offsets");
         let taken = other.name.unwrap();
         assert!(

@@ -26,7 +26,7 @@ use super::queues::records::due;
 use super::transactions::Key;
 use super::{Oracles, Result, holds};
 use crate::backups::{RestoredCluster, RestoredLog};
-use crate::coverage::{Coverage, Seen};
+use crate::coverage::{Coverage, CoverageEvent};
 
 pub(crate) const COMPLETE: &str = "a complete backup can be restored";
 const RECORDS: &str = "a backup has the acknowledged records, and no others";
@@ -39,7 +39,7 @@ type Writes = BTreeMap<Key, (Vec<String>, Vec<String>)>;
 
 /// One log of the old cluster, and its copy.
 #[derive(Clone, Copy)]
-struct Compared<'a> {
+struct LogComparison<'a> {
     oracles: &'a Oracles,
     period: Period,
     id: LogId,
@@ -65,7 +65,7 @@ impl Oracles {
         let mut writes = Writes::new();
         let empty = Log::default();
         for (&id, new) in logs {
-            let log = Compared {
+            let log = LogComparison {
                 oracles: self,
                 period,
                 id,
@@ -77,14 +77,14 @@ impl Oracles {
             log.check_staged(&mut writes)?;
             log.check_positions()?;
             log.check_queues(logs, seen)?;
-            seen.add(Seen::BackupRestored, u64::from(!new.records.is_empty()));
-            seen.add(Seen::OffsetRestored, wide(new.commits.len()));
+            seen.add(CoverageEvent::BackupRestored, u64::from(!new.records.is_empty()));
+            seen.add(CoverageEvent::OffsetRestored, wide(new.commits.len()));
 
             let is_aborted_here = |offset: &&Offset| {
                 !new.committed.contains(offset) && log.outcome(**offset) == Some(TransactionEnd::Committed)
             };
             seen.add(
-                Seen::TransactionEndedByRestore,
+                CoverageEvent::TransactionEndedByRestore,
                 wide(new.records.keys().filter(is_aborted_here).count()),
             );
         }
@@ -97,13 +97,13 @@ impl Oracles {
             holds(ATOMIC, is_right, || {
                 format!("transaction {key:?} is {outcome:?}; visible: {shown:?}, not visible: {hidden:?}")
             })?;
-            seen.add(Seen::TransactionRestored, u64::from(!shown.is_empty()));
+            seen.add(CoverageEvent::TransactionRestored, u64::from(!shown.is_empty()));
         }
         holds(ATOMIC, may_be_torn.is_none(), || format!("the restore cannot promise that: {may_be_torn:?}"))
     }
 }
 
-impl Compared<'_> {
+impl LogComparison<'_> {
     fn transaction(self, offset: Offset) -> Option<Key> {
         Some(self.oracles.transactions.logs.batch_at(self.id, offset)?.transaction)
     }
@@ -271,8 +271,8 @@ impl Compared<'_> {
                         queue.progress
                     )
                 })?;
-                seen.add(Seen::JobRestored, u64::from(found == Job::Unfinished));
-                seen.add(Seen::DeadLetterRestored, u64::from(matches!(found, Job::GivenUp(_))));
+                seen.add(CoverageEvent::JobRestored, u64::from(found == Job::Unfinished));
+                seen.add(CoverageEvent::DeadLetterRestored, u64::from(matches!(found, Job::GivenUp(_))));
             }
         }
         Ok(())

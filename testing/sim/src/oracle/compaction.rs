@@ -20,14 +20,14 @@ use super::{Result, Violation, holds};
 const PROPERTY: &str = "compaction keeps the last record of each key";
 
 /// Records by offset.
-type ByOffset = BTreeMap<Offset, Record>;
+type RecordsByOffset = BTreeMap<Offset, Record>;
 
 /// All records and goals of the logs that are compacted.
 #[derive(Debug, Default)]
 pub(crate) struct Compaction {
     /// How long tombstones stay. `None`: the channels of this run are not compacted.
     tombstones_ms: Option<i64>,
-    written: BTreeMap<LogId, ByOffset>,
+    written: BTreeMap<LogId, RecordsByOffset>,
     /// The records of aborted transactions.
     aborted: BTreeSet<(LogId, Offset)>,
     /// The goals of each log, and when they were set.
@@ -166,7 +166,7 @@ pub(crate) fn records(batch: &Bytes) -> Vec<Record> {
 mod tests {
     use tidelog_wire::batch::Codec;
     use tidelog_wire::ids::{Generation, LeaderEpoch, Partition};
-    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+    use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
     use super::*;
 
@@ -175,7 +175,7 @@ mod tests {
     fn batch(base: u64, key: &str, value: Option<&str>) -> Bytes {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         let pushed = builder.push(TimestampMs(1), Some(key.as_bytes()), value.map(str::as_bytes), &[]);
-        assert_eq!(pushed, Ok(Pushed::Taken));
+        assert_eq!(pushed, Ok(PushOutcome::Taken));
         builder.build(None).unwrap().stamped_bytes(Offset(base), LeaderEpoch(1))
     }
 

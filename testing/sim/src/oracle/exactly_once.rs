@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use tidelog_wire::ids::{LogId, Offset, ProducerId};
 
-use super::history::Read;
+use super::history::ReadBatch;
 use super::{Result, Violation, holds};
 
 const PROPERTY: &str = "exactly-once for idempotent producers";
@@ -25,7 +25,7 @@ impl ExactlyOnce {
     ///
     /// # Errors
     /// The batch is also at other offsets, or is out of order.
-    pub(crate) fn stands(&mut self, log: LogId, read: &Read) -> Result<()> {
+    pub(crate) fn stands(&mut self, log: LogId, read: &ReadBatch) -> Result<()> {
         let Some(name) = read.name else { return Ok(()) };
         let places = self.places.entry((log, name.producer)).or_default();
         let place = *places.entry(name.sequence).or_insert((read.first, read.last));

@@ -1,4 +1,4 @@
-//! **Eventual full redundancy**: soon after all faults end, every group has all its replicas.
+//! **Eventual full redundancy**: soon after all faults end, every raft group has all its replicas.
 //!
 //! This is a liveness property, unlike most others here (B. Alpern and F. Schneider, "Defining
 //! Liveness", 1985). At the end of a run the simulator repairs all faults. Then, within a bounded
@@ -22,7 +22,7 @@ const PROPERTY: &str = "eventual full redundancy";
 
 /// The status of a replica after all faults have ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Look {
+pub(crate) struct FinalStatus {
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
     pub(crate) replica: ReplicaId,
@@ -40,11 +40,11 @@ pub(crate) struct Look {
 }
 
 /// The intended replicas of each group.
-pub(crate) type Intent = BTreeMap<GroupId, BTreeMap<ReplicaId, Wanted>>;
+pub(crate) type Intent = BTreeMap<GroupId, BTreeMap<ReplicaId, IntendedReplica>>;
 
 /// The intended node and role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct IntendedReplica {
     pub(crate) node: NodeId,
     /// Whether it should be a voter.
     pub(crate) voter: bool,
@@ -52,8 +52,8 @@ pub(crate) struct Wanted {
 
 /// Describes the first difference between `intent` and the real replicas in `looks`. `None` if
 /// there is none.
-pub(crate) fn missing(intent: &Intent, looks: &[Look]) -> Option<String> {
-    let mut first: BTreeMap<GroupId, &Look> = BTreeMap::new();
+pub(crate) fn missing(intent: &Intent, looks: &[FinalStatus]) -> Option<String> {
+    let mut first: BTreeMap<GroupId, &FinalStatus> = BTreeMap::new();
     for (group, replicas) in intent {
         for (replica, wanted) in replicas {
             let look = looks.iter().find(|look| look.group == *group && look.replica == *replica);
@@ -77,7 +77,7 @@ pub(crate) fn missing(intent: &Intent, looks: &[Look]) -> Option<String> {
     surplus.map(|look| format!("this replica is no longer wanted: {look:?}"))
 }
 
-fn missing_of(look: &Look, wanted: Wanted) -> Option<String> {
+fn missing_of(look: &FinalStatus, wanted: IntendedReplica) -> Option<String> {
     if look.halted.is_some() {
         Some(format!("a replica is halted: {look:?}"))
     } else if look.leader.is_none() {
@@ -168,8 +168,8 @@ mod tests {
     const GROUP: GroupId = GroupId(1);
     const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
 
-    fn look(node: u64) -> Look {
-        Look {
+    fn look(node: u64) -> FinalStatus {
+        FinalStatus {
             group: GROUP,
             node: NodeId(node),
             replica: ReplicaId(node + 1),
@@ -187,8 +187,9 @@ mod tests {
     }
 
     fn intent() -> Intent {
-        let wanted =
-            [0, 1].map(|node| (ReplicaId(node + 1), Wanted { node: NodeId(node), voter: true })).into();
+        let wanted = [0, 1]
+            .map(|node| (ReplicaId(node + 1), IntendedReplica { node: NodeId(node), voter: true }))
+            .into();
         Intent::from([(GROUP, wanted)])
     }
 
@@ -196,7 +197,7 @@ mod tests {
     fn every_difference_from_the_intended_replicas_is_reported() {
         let complete = [look(0), look(1)];
         assert_eq!(missing(&intent(), &complete), None);
-        let broken: [fn(&mut Look); 7] = [
+        let broken: [fn(&mut FinalStatus); 7] = [
             |look| look.leader = None,
             |look| look.voter = false,
             |look| look.applied = RaftIndex(8),

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::{Generation, LogId, NodeId};
 
-use super::history::Read;
+use super::history::ReadBatch;
 use super::{Result, holds};
 
 const PROPERTY: &str = "generation isolation";
@@ -30,7 +30,7 @@ impl GenerationIsolation {
     ///
     /// # Errors
     /// The batch was sent to another log, or was never sent.
-    pub(crate) fn read(&self, node: NodeId, log: LogId, read: &Read) -> Result<()> {
+    pub(crate) fn read(&self, node: NodeId, log: LogId, read: &ReadBatch) -> Result<()> {
         let sent = self.sent.get(&read.content);
         holds(PROPERTY, sent.is_some_and(|sent| sent.contains(&log)), || {
             let fate = sent.map_or("never sent".to_owned(), |sent| format!("sent to {sent:?}"));

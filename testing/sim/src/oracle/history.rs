@@ -23,7 +23,7 @@ pub(crate) struct BatchName {
 
 /// A batch as it was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Read {
+pub(crate) struct ReadBatch {
     pub(crate) first: Offset,
     pub(crate) last: Offset,
     /// Its producer and sequence number. `None` if it is forged, and in a transaction, because each epoch begins at sequence 0.
@@ -41,17 +41,17 @@ pub(crate) struct Read {
 /// All batches that were ever read.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    logs: BTreeMap<LogId, BTreeMap<Offset, Read>>,
+    logs: BTreeMap<LogId, BTreeMap<Offset, ReadBatch>>,
 }
 
 impl History {
     /// The batch that was read at offset `first`, if a batch begins there.
-    pub(crate) fn at(&self, log: LogId, first: Offset) -> Option<Read> {
+    pub(crate) fn at(&self, log: LogId, first: Offset) -> Option<ReadBatch> {
         self.logs.get(&log)?.get(&first).copied()
     }
 
     /// Adds a batch that was read.
-    pub(crate) fn note(&mut self, log: LogId, read: Read) {
+    pub(crate) fn note(&mut self, log: LogId, read: ReadBatch) {
         self.logs.entry(log).or_default().insert(read.first, read);
     }
 }
@@ -60,7 +60,7 @@ impl History {
 ///
 /// # Errors
 /// The bytes are not valid batches, so the log has lost committed data.
-pub(crate) fn parse(node: NodeId, log: LogId, bytes: &Bytes) -> Result<Vec<Read>> {
+pub(crate) fn parse(node: NodeId, log: LogId, bytes: &Bytes) -> Result<Vec<ReadBatch>> {
     let broken = |seen: String| Violation::of("stored data consists of valid batches", seen);
     let mut rest = bytes.clone();
     let mut reads = Vec::new();
@@ -75,11 +75,11 @@ pub(crate) fn parse(node: NodeId, log: LogId, bytes: &Bytes) -> Result<Vec<Read>
 }
 
 /// The data of a stored batch that the checkers compare. `None` if the batch has no offset.
-pub(crate) fn read_of(batch: &AnyBatch) -> Option<Read> {
+pub(crate) fn read_of(batch: &AnyBatch) -> Option<ReadBatch> {
     let header = batch.header();
     let name = BatchName { producer: ProducerId(header.producer_id), sequence: header.base_sequence };
     let is_forged = header.base_timestamp < FORGED_BEFORE_MS;
-    Some(Read {
+    Some(ReadBatch {
         first: batch.base_offset()?,
         last: batch.last_offset()?,
         name: Some(name).filter(|_| header.producer_id >= 0 && !header.is_transactional() && !is_forged),
@@ -92,10 +92,10 @@ pub(crate) fn read_of(batch: &AnyBatch) -> Option<Read> {
 
 /// A batch for the tests of the checkers.
 #[cfg(test)]
-pub(super) fn example(producer: u64, sequence: i32, first: u64, last: u64) -> Read {
+pub(super) fn example(producer: u64, sequence: i32, first: u64, last: u64) -> ReadBatch {
     let name = BatchName { producer: ProducerId(i64::try_from(producer).unwrap()), sequence };
     let content = producer.wrapping_mul(1_000) ^ u64::try_from(sequence).unwrap();
-    Read {
+    ReadBatch {
         first: Offset(first),
         last: Offset(last),
         name: Some(name),

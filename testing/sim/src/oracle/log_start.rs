@@ -28,7 +28,7 @@ use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, TimestampMs};
 use self::policies::Policies;
 pub(crate) use self::policies::Subject;
 use super::{Result, holds};
-use crate::coverage::{Coverage, Seen};
+use crate::coverage::{Coverage, CoverageEvent};
 
 const PROPERTY: &str = "a record is gone only if a client or a setting allowed that";
 /// Most bytes that a segment has for a batch besides the batch: the headers of segment and frame, an entry
@@ -171,7 +171,7 @@ impl LogStart {
         self.deletable
             .extend(unused.into_iter().filter(|known| limit(&before, *known) != limit(policies, *known)));
         let differs = |id: &LogId| before.of(id.generation) != self.policies.of(id.generation);
-        self.seen.add(Seen::SettingChanged, u64::from(self.logs.keys().any(differs)));
+        self.seen.add(CoverageEvent::SettingChanged, u64::from(self.logs.keys().any(differs)));
     }
 
     /// The logs that have got a batch or a trim.
@@ -272,7 +272,7 @@ impl LogStart {
         };
         let Some(log) = self.logs.get(&id).filter(is_new) else { return Ok(()) };
         let mut reasons = self.expired(id, now);
-        reasons.push((Setting::RetentionFinished, Seen::FinishedRemoved, log.finished));
+        reasons.push((Setting::RetentionFinished, CoverageEvent::FinishedRemoved, log.finished));
         holds(PROPERTY, reasons.iter().any(|(.., allowed)| start <= *allowed), || {
             let last = log.batches.iter().rfind(|batch| batch.offsets.start < start);
             format!(
@@ -303,7 +303,7 @@ impl LogStart {
             .get(&id)
             .and_then(|log| Some(log.batches.first()?.offsets.start.max(log.asked).max(log.expired)));
         let allowed = self.compactable(id, now).max(gone.unwrap_or(end));
-        self.count(id.generation, Setting::CleanupPolicy, Seen::CompactionBegun);
+        self.count(id.generation, Setting::CleanupPolicy, CoverageEvent::CompactionBegun);
         holds(PROPERTY, end <= allowed, || {
             format!(
                 "log {id} is compacted up to {end}, but {:?} allows {allowed}",
@@ -320,7 +320,7 @@ impl LogStart {
         if !self.deletable.insert(generation) {
             return Ok(());
         }
-        self.count(generation, Setting::DeleteUnusedMs, Seen::UnusedDeleted);
+        self.count(generation, Setting::DeleteUnusedMs, CoverageEvent::UnusedDeleted);
         holds(PROPERTY, self.is_unused(generation, now), || {
             let policy = self.policies.of(generation);
             let used = self.uses.get(&generation).and_then(BTreeSet::last);
@@ -328,13 +328,14 @@ impl LogStart {
         })
     }
 
-    fn count(&mut self, generation: Generation, setting: Setting, seen: Seen) {
+    fn count(&mut self, generation: Generation, setting: Setting, seen: CoverageEvent) {
         self.seen.note(seen);
-        self.seen.add(Seen::RemovedByDefault, u64::from(self.policies.is_inherited(generation, setting)));
+        self.seen
+            .add(CoverageEvent::RemovedByDefault, u64::from(self.policies.is_inherited(generation, setting)));
     }
 
     /// The highest start that each limit of the channel allows now.
-    fn expired(&self, id: LogId, now: TimestampMs) -> Vec<(Setting, Seen, Offset)> {
+    fn expired(&self, id: LogId, now: TimestampMs) -> Vec<(Setting, CoverageEvent, Offset)> {
         let (Some(log), policy) = (self.logs.get(&id), self.policies.of(id.generation)) else {
             return Vec::new();
         };
@@ -342,9 +343,11 @@ impl LogStart {
             Some((setting, seen, start(policy.retention(setting)?)))
         };
         let starts = [
-            by(Setting::RetentionMs, Seen::ExpiredByAge, &|ms| log.older_than(self.before(now, ms))),
-            by(Setting::RetentionBytes, Seen::ExpiredBySize, &|bytes| log.leaving(bytes.unsigned_abs())),
-            by(Setting::RetentionRecords, Seen::ExpiredByCount, &|records| {
+            by(Setting::RetentionMs, CoverageEvent::ExpiredByAge, &|ms| log.older_than(self.before(now, ms))),
+            by(Setting::RetentionBytes, CoverageEvent::ExpiredBySize, &|bytes| {
+                log.leaving(bytes.unsigned_abs())
+            }),
+            by(Setting::RetentionRecords, CoverageEvent::ExpiredByCount, &|records| {
                 Offset(log.end().get().saturating_sub(records.unsigned_abs()))
             }),
         ];

@@ -24,7 +24,7 @@
 //! | [`high_watermark`] | a linearizable read returns everything that clients knew before it |
 //! | [`monotonic_reads`] | a repeated read returns the same data |
 //! | [`raft::amnesia`] | a replica that lost state neither votes nor acknowledges |
-//! | [`raft::safe_removal`] | a node deletes a replica only once its group can do without it |
+//! | [`raft::safe_removal`] | a node deletes a replica only once its raft group can do without it |
 //! | [`full_redundancy`] | soon after all faults end, every group has all its replicas |
 //! | [`splits`] | a log has one owner, and a split keeps its records |
 //! | [`zone_spread`] | no zone has a majority of the voters of a group |
@@ -184,7 +184,7 @@ impl Oracles {
     ///
     /// # Errors
     /// Neither is true.
-    pub(crate) fn origin(&self, node: NodeId, log: LogId, read: &history::Read) -> Result<()> {
+    pub(crate) fn origin(&self, node: NodeId, log: LogId, read: &history::ReadBatch) -> Result<()> {
         match read.step {
             None if is_audit_log(log.generation) => Ok(()),
             None if self.queues.has_letters(log) || self.idempotency.was_sent(log, read.content) => Ok(()),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 
-use super::history::{History, Read};
+use super::history::{History, ReadBatch};
 use super::{Result, holds};
 
 const PROPERTY: &str = "monotonic reads";
@@ -47,7 +47,7 @@ impl MonotonicReads {
     ///
     /// # Errors
     /// An earlier read returned another batch at this offset.
-    pub(crate) fn read(&self, node: NodeId, log: LogId, read: &Read, history: &History) -> Result<()> {
+    pub(crate) fn read(&self, node: NodeId, log: LogId, read: &ReadBatch, history: &History) -> Result<()> {
         let before = history.at(log, read.first).unwrap_or(*read);
         holds(PROPERTY, before == *read, || {
             let first = read.first;

@@ -6,7 +6,7 @@
 
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 
-use super::history::Read;
+use super::history::ReadBatch;
 use super::{Result, holds};
 
 /// Checks the offsets of a batch that `node` returned. It must begin at `next`. The first batch of
@@ -21,7 +21,7 @@ pub(crate) fn follows(
     at: Offset,
     next: Option<Offset>,
     may_lack: Offset,
-    read: &Read,
+    read: &ReadBatch,
 ) -> Result<()> {
     let fits = next.map_or(read.first <= at && read.last >= at, |next| read.first == next);
     let fits = fits || (read.first > next.unwrap_or(at) && read.first <= may_lack);

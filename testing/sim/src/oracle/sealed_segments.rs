@@ -14,11 +14,11 @@ use super::{Result, holds};
 /// The first copy of each sealed segment, by log and base offset.
 #[derive(Debug, Default)]
 pub(crate) struct SealedSegments {
-    segments: BTreeMap<(LogId, Offset), Seen>,
+    segments: BTreeMap<(LogId, Offset), SegmentDigest>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct SegmentDigest {
     hash: u64,
     len: usize,
     node: NodeId,
@@ -30,7 +30,7 @@ impl SealedSegments {
     /// # Errors
     /// They differ from earlier bytes of this segment, on this node or another one.
     pub(crate) fn lies(&mut self, node: NodeId, log: LogId, base: Offset, bytes: &[u8]) -> Result<()> {
-        let seen = Seen { hash: xxh3_64(bytes), len: bytes.len(), node };
+        let seen = SegmentDigest { hash: xxh3_64(bytes), len: bytes.len(), node };
         let first = *self.segments.entry((log, base)).or_insert(seen);
         holds("byte-identical sealed segments", first.hash == seen.hash, || {
             format!(

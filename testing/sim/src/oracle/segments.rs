@@ -13,7 +13,7 @@ use tidelog_wire::ids::{Chain, ClusterId};
 use tidelog_wire::lengths::{narrow, wide};
 
 use super::encryption::Encryption;
-use super::history::{Read, read_of};
+use super::history::{ReadBatch, read_of};
 
 /// A parsed segment file.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct Segment {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame {
-    pub(crate) read: Read,
+    pub(crate) read: ReadBatch,
     /// The chain in its header.
     pub(crate) said: Chain,
     /// The chain computed from the batches.

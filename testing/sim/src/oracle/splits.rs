@@ -1,4 +1,4 @@
-//! **A log has one owner**: a split gives logs to a child, and no other group uses them from then on.
+//! **A log has one owner**: a split gives logs to a child, and no other raft group uses them from then on.
 //!
 //! 1. Only the owner appends to a log.
 //! 2. A child runs on a node only if no ancestor can return to a checkpoint from before its split there.
@@ -14,7 +14,7 @@ use tidelog_engine::replica::EntryId;
 use tidelog_state::splits::SplitPlan;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, Term};
 
-use super::raft::raft_logs::{Held, RaftLogs};
+use super::raft::raft_logs::{GroupLog, RaftLogs};
 use super::{Result, holds};
 
 const PROPERTY: &str = "a log has one owner";
@@ -88,7 +88,7 @@ impl Splits {
     }
 
     /// Checks the raft log that a snapshot replaces.
-    pub(crate) fn installed(&self, node: NodeId, group: GroupId, log: &Held) -> Result<()> {
+    pub(crate) fn installed(&self, node: NodeId, group: GroupId, log: &GroupLog) -> Result<()> {
         let stored = self.majorities.iter().filter(|(_, nodes)| nodes.contains(&node));
         let splits = stored.filter_map(|(child, _)| self.parents.get(child));
         splits.filter(|(parent, _)| *parent == group).try_for_each(|(_, split)| {
@@ -102,7 +102,7 @@ impl Splits {
     }
 
     /// Checks the raft log of a new leader.
-    pub(crate) fn elected(&self, node: NodeId, group: GroupId, term: Term, log: &Held) -> Result<()> {
+    pub(crate) fn elected(&self, node: NodeId, group: GroupId, term: Term, log: &GroupLog) -> Result<()> {
         let Some((_, split)) = self.parents.get(&group) else { return Ok(()) };
         holds(KEPT, log.base >= split.index.get() && term > split.term, || {
             format!(

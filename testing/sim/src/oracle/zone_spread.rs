@@ -1,4 +1,5 @@
-//! **Zone spread**: when the cluster is at rest, no zone has a majority of a group's voters, if the zones allow that.
+//! **Zone spread**: when the cluster is at rest, no zone has a majority of a raft group's voters, if the
+//! zones allow that.
 //!
 //! The checker has its own arithmetic, so that it shares no mistake with the placement.
 

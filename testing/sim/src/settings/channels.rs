@@ -17,7 +17,7 @@ const DIRTY_RATIO: &str = "0.2";
 
 /// What the channels of a run keep. `None`: no limit.
 #[derive(Clone, Debug, Default)]
-pub struct Kept {
+pub struct RetentionSettings {
     /// This many of the newest records.
     records: Option<u64>,
     /// The records that were appended within this time.
@@ -44,7 +44,7 @@ impl Settings {
         let [mut chance, mut archive, mut compaction] =
             [3, 4, 5].map(|label| Chance::new(self.seed).fork(label));
         let prefix_share = chance.pick(&[0, 500, 500, 1_000]).unwrap_or(0);
-        self.kept = Kept {
+        self.kept = RetentionSettings {
             records: chance.sometimes(4, 5..=300),
             age_ms: chance.sometimes(3, 1_000..=8_000),
             bytes: chance.sometimes(4, 1..=4).map(|segments| segments * self.segment_bytes),
@@ -93,7 +93,7 @@ impl Settings {
 
     /// Whether the cluster changes segments without a request.
     pub(crate) fn removes_records(&self) -> bool {
-        let Kept { records, age_ms, bytes, local_age_ms, .. } = self.kept;
+        let RetentionSettings { records, age_ms, bytes, local_age_ms, .. } = self.kept;
         records.or(age_ms).or(bytes).or(local_age_ms).is_some()
             || self.archived_beyond.or(self.tombstones_ms).is_some()
             || self.queues.removes_finished

@@ -1,7 +1,7 @@
 //! Runs that concentrate on one kind of trouble.
 //!
 //! Some failures matter only in a certain moment, such as a power failure between two steps of a new
-//! group. In a run with all kinds of faults, the moment is rare, and other faults hide the effect. So
+//! raft group. In a run with all kinds of faults, the moment is rare, and other faults hide the effect. So
 //! most seeds have a [`Focus`]: it repeats one kind of trouble, and leaves out most others. It may add
 //! features, and keeps those that the seed has drawn.
 //!

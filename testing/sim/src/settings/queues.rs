@@ -80,7 +80,7 @@ pub(crate) enum Letters {
 }
 
 impl QueueSettings {
-    /// Whether a group has a filter. Records then have the header `tag`.
+    /// Whether a share group has a filter. Records then have the header `tag`.
     #[must_use]
     pub fn has_filters(&self) -> bool {
         self.groups.iter().any(|group| !group.tags.is_empty())

@@ -1,4 +1,4 @@
-//! The runs in which groups split and move. A run with any focus may be one of them.
+//! The runs in which raft groups split and move. A run with any focus may be one of them.
 //!
 //! Not here: the changes themselves (`crate::faults::scaling`).
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tidelog_archive::Archive;
-use tidelog_broker::{Broker, ChannelRef, InTransaction, PartitionBatch, Protocol, TransactionSession};
+use tidelog_broker::{Broker, ChannelRef, PartitionBatch, Protocol, TransactionContext, TransactionSession};
 use tidelog_engine::defects::{Defect, play};
 use tidelog_messages::kafka::{
     ErrorCode, TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
@@ -26,7 +26,7 @@ const WRITTEN: Offset = Offset(3);
 
 /// What a restored cluster shows of the transaction.
 #[derive(Debug, PartialEq, Eq)]
-struct Visible {
+struct VisibleParts {
     record: bool,
     offset: bool,
 }
@@ -74,13 +74,13 @@ impl protocol::Cluster for Link {
 async fn open_transaction(broker: &Arc<Broker>) -> ProducerEpoch {
     let producer = broker.transactions().init(ID, 60_000, None).await.unwrap();
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(batch.push(TimestampMs(1), None, Some(b"paid"), &[]), Ok(Pushed::Taken));
+    assert_eq!(batch.push(TimestampMs(1), None, Some(b"paid"), &[]), Ok(PushOutcome::Taken));
 
     let stamp = ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence: 0 };
     let records = batch.build(Some(stamp)).unwrap().in_transaction().into_bytes();
     let batches = vec![PartitionBatch::new(ChannelRef::Name("orders"), 0, records)];
     let pipeline = broker.records().pipeline();
-    let transaction = InTransaction { id: ID, protocol: Protocol::New };
+    let transaction = TransactionContext { id: ID, protocol: Protocol::New };
     let produced = pipeline.produce(Some(transaction), batches, TIMEOUT).await;
     assert_eq!(produced.await.remove(0).result.unwrap().unwrap().base_offset, WRITTEN);
 
@@ -101,7 +101,7 @@ async fn open_transaction(broker: &Arc<Broker>) -> ProducerEpoch {
 }
 
 /// Takes a backup while a transaction is open, and restores it. If it `commits`, its producer asks for that during the barrier.
-fn restored_transaction(commits: bool, defect: Option<Defect>) -> Visible {
+fn restored_transaction(commits: bool, defect: Option<Defect>) -> VisibleParts {
     let mut cluster = Cluster::new(1).with_ordered_messages();
     let store = Arc::new(Store::new(Chance::new(1)));
     store.calm_down();
@@ -143,23 +143,23 @@ fn restored_transaction(commits: bool, defect: Option<Defect>) -> Visible {
     let log = logs.values().next().unwrap();
     assert_eq!((log.channel.as_str(), log.records.len()), ("orders", 4));
     assert_eq!(log.committed.range(..WRITTEN).count(), 3);
-    Visible { record: log.committed.contains(&WRITTEN), offset: log.commits.contains_key(GROUP) }
+    VisibleParts { record: log.committed.contains(&WRITTEN), offset: log.commits.contains_key(GROUP) }
 }
 
 #[test]
 fn a_commit_during_the_barrier_does_not_part_a_record_from_its_offset() {
-    assert_eq!(restored_transaction(true, None), Visible { record: false, offset: false });
+    assert_eq!(restored_transaction(true, None), VisibleParts { record: false, offset: false });
     assert_eq!(
         restored_transaction(true, Some(Defect::ReleaseBeforeEnds)),
-        Visible { record: true, offset: false }
+        VisibleParts { record: true, offset: false }
     );
 }
 
 #[test]
 fn a_restore_aborts_a_transaction_that_is_open_in_its_backup() {
-    assert_eq!(restored_transaction(false, None), Visible { record: false, offset: false });
+    assert_eq!(restored_transaction(false, None), VisibleParts { record: false, offset: false });
     assert_eq!(
         restored_transaction(false, Some(Defect::CommitOpenTransactions)),
-        Visible { record: true, offset: false }
+        VisibleParts { record: true, offset: false }
     );
 }

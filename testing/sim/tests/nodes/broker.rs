@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tidelog_archive::Objects as _;
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, FetchLimits, InTransaction, Isolation, LogFetch, PartitionBatch,
-    Protocol, ResponseBudget, SettingChange, TransactionSession,
+    Broker, BrokerError, ChannelRef, FetchLimits, Isolation, LogFetch, PartitionBatch, Protocol,
+    ResponseBudget, SettingChange, TransactionContext, TransactionSession,
 };
 use tidelog_engine::transactions::ABORTS_LISTED;
 use tidelog_messages::access::Operation;
@@ -22,9 +22,9 @@ use tidelog_wire::records::TransactionEnd;
 
 use super::*;
 
-pub(crate) struct Unlimited;
+pub(crate) struct UnlimitedBudget;
 
-impl ResponseBudget for Unlimited {
+impl ResponseBudget for UnlimitedBudget {
     async fn grow(&mut self, _: usize) {}
 
     fn shrink(&mut self, _: usize) {}
@@ -171,7 +171,7 @@ fn a_deposed_leader_that_catches_up_with_a_snapshot_knows_the_new_end() {
             isolation: Isolation::Uncommitted,
         };
 
-        let fetched = broker.records().fetch(&request, &mut Unlimited).await;
+        let fetched = broker.records().fetch(&request, &mut UnlimitedBudget).await;
         assert!(matches!(fetched, Ok(_) | Err(BrokerError::Propose(_))), "{fetched:?}");
         assert_eq!(cluster.node(1).reader(log).unwrap().end(), Offset(200), "it has waited for the snapshot");
     });
@@ -290,13 +290,13 @@ fn a_node_with_an_old_catalogue_does_not_change_a_list() {
 }
 
 /// Trims a log while a fetch waits for its memory.
-struct Trimming {
+struct TrimmingBudget {
     broker: Arc<Broker>,
     log: LogId,
     has_refused: bool,
 }
 
-impl ResponseBudget for Trimming {
+impl ResponseBudget for TrimmingBudget {
     async fn grow(&mut self, _: usize) {
         if !std::mem::replace(&mut self.has_refused, true) {
             std::future::pending::<()>().await;
@@ -330,7 +330,7 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
             isolation: Isolation::Uncommitted,
         };
 
-        let mut budget = Trimming { broker: Arc::clone(&broker), log, has_refused: false };
+        let mut budget = TrimmingBudget { broker: Arc::clone(&broker), log, has_refused: false };
         let fetched = broker.records().fetch(&request, &mut budget).await;
         assert_eq!(
             fetched,
@@ -364,7 +364,7 @@ fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
 
         // Some operations of the simulated store fail, and their fetches with them.
         for _ in 0..8 {
-            let error = broker.records().fetch(&request, &mut Unlimited).await.unwrap_err();
+            let error = broker.records().fetch(&request, &mut UnlimitedBudget).await.unwrap_err();
             assert!(matches!(error, BrokerError::NotReady { .. } | BrokerError::Propose(_)), "{error}");
         }
     });
@@ -385,7 +385,7 @@ fn a_silent_store_does_not_delay_the_new_records_of_a_fetch() {
         let limits = FetchLimits { bytes_min: 1, bytes_max: 1_000, wait: Duration::from_millis(100) };
         let old_and_new = [from(0), from(3)];
         let begun = cluster.now();
-        let mut budget = Unlimited;
+        let mut budget = UnlimitedBudget;
         let later = async {
             cluster.pause(Duration::from_millis(20)).await;
             cluster.append(group, log, 3).await;
@@ -415,7 +415,7 @@ fn a_consumer_at_the_end_of_a_log_needs_no_thread_for_its_reads() {
         let fetch = async |offsets: &[u64]| {
             let logs: Vec<_> =
                 offsets.iter().map(|at| from(log, Offset(*at), Isolation::Uncommitted)).collect();
-            let found = broker.records().fetch_many(&logs, SOON, &mut Unlimited).await;
+            let found = broker.records().fetch_many(&logs, SOON, &mut UnlimitedBudget).await;
             found.into_iter().map(|found| found.unwrap().batches.len()).collect::<Vec<_>>()
         };
 
@@ -437,7 +437,7 @@ fn the_cache_of_the_archive_answers_while_a_silent_store_keeps_all_turns() {
         let (_, log) = cluster.begin_with_archived_records().await;
         let broker = cluster.broker(2);
         let oldest = [from(log, Offset(0), Isolation::Uncommitted)];
-        let read = async || broker.records().fetch_many(&oldest, SOON, &mut Unlimited).await.remove(0);
+        let read = async || broker.records().fetch_many(&oldest, SOON, &mut UnlimitedBudget).await.remove(0);
 
         // Some operations of the simulated store fail.
         while read().await.is_err() {}
@@ -452,9 +452,9 @@ fn the_cache_of_the_archive_answers_while_a_silent_store_keeps_all_turns() {
 
 /// Remembers how much it holds.
 #[derive(Default)]
-struct Held(Arc<AtomicUsize>);
+struct CountingBudget(Arc<AtomicUsize>);
 
-impl ResponseBudget for Held {
+impl ResponseBudget for CountingBudget {
     async fn grow(&mut self, bytes: usize) {
         self.0.fetch_max(bytes, Ordering::Relaxed);
     }
@@ -474,7 +474,7 @@ fn a_fetch_that_waits_for_a_silent_store_holds_no_memory() {
         cluster.store.as_ref().unwrap().fall_silent();
 
         let oldest = [from(log, Offset(0), Isolation::Uncommitted)];
-        let mut budget = Held::default();
+        let mut budget = CountingBudget::default();
         let held = Arc::clone(&budget.0);
         let meanwhile = async {
             cluster.pause(Duration::from_secs(1)).await;
@@ -497,13 +497,16 @@ async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
     for (count, bytes, end) in [(3, 700 << 10, TransactionEnd::Committed)].into_iter().chain(aborts) {
         for first_sequence in 0..count {
             let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
-            assert_eq!(batch.push(TimestampMs(1), None, Some(&vec![0; bytes]), &[]).unwrap(), Pushed::Taken);
+            assert_eq!(
+                batch.push(TimestampMs(1), None, Some(&vec![0; bytes]), &[]).unwrap(),
+                PushOutcome::Taken
+            );
             let stamp = ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence };
             let records = batch.build(Some(stamp)).unwrap().in_transaction().into_bytes();
             let batch = PartitionBatch::new(ChannelRef::Name("orders"), 0, records);
             let produced = pipeline
                 .produce(
-                    Some(InTransaction { id: "shop", protocol: Protocol::New }),
+                    Some(TransactionContext { id: "shop", protocol: Protocol::New }),
                     vec![batch],
                     Duration::MAX,
                 )
@@ -536,10 +539,10 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
         // The cache gets the first large batch. Its commit is in a later segment.
         let [uncommitted, committed] = [Isolation::Uncommitted, Isolation::Committed]
             .map(|isolation| [from(log, Offset(3), isolation); 2]);
-        while broker.records().fetch_many(&uncommitted, SOON, &mut Unlimited).await[0].is_err() {}
+        while broker.records().fetch_many(&uncommitted, SOON, &mut UnlimitedBudget).await[0].is_err() {}
         cluster.store.as_ref().unwrap().fall_silent();
 
-        let mut budget = Held::default();
+        let mut budget = CountingBudget::default();
         let held = Arc::clone(&budget.0);
         let meanwhile = async {
             cluster.pause(Duration::from_secs(1)).await;
@@ -557,14 +560,14 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
         // A part with proven batches is served at once, however large the response is.
         let begun = cluster.now();
         let mixed = [committed[0], uncommitted[0]];
-        let fetched = broker.records().fetch_many(&mixed, SOON, &mut Unlimited).await;
+        let fetched = broker.records().fetch_many(&mixed, SOON, &mut UnlimitedBudget).await;
         let counts: Vec<_> = fetched.into_iter().map(|found| found.unwrap().batches.len()).collect();
         assert_eq!(counts, [0, 1]);
         assert!(cluster.now() - begun < Duration::from_secs(1), "in virtual time");
 
         cluster.store.as_ref().unwrap().end_silence();
         let is_served = async || {
-            let fetched = broker.records().fetch_many(&committed, SOON, &mut Unlimited).await;
+            let fetched = broker.records().fetch_many(&committed, SOON, &mut UnlimitedBudget).await;
             fetched.iter().all(|found| found.as_ref().is_ok_and(|found| found.next_offset == Offset(4)))
         };
 
@@ -611,7 +614,7 @@ fn a_cluster_is_not_healthy_once_a_client_cannot_read_an_archived_record() {
         let oldest = [from(log, Offset(0), Isolation::Uncommitted)];
         let error = leader
             .records()
-            .fetch_many(&oldest, SOON, &mut Unlimited)
+            .fetch_many(&oldest, SOON, &mut UnlimitedBudget)
             .await
             .remove(0)
             .unwrap_err()

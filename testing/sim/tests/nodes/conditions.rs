@@ -4,8 +4,8 @@
 
 use tidelog_archive::Archive;
 use tidelog_broker::{
-    Acknowledged, BrokerError, ChannelRef, InTransaction, Later, PartitionBatch, ProducePipeline, Protocol,
-    Setting, SettingChange,
+    AcknowledgedBatch, BoxedFuture, BrokerError, ChannelRef, PartitionBatch, ProducePipeline, Protocol,
+    Setting, SettingChange, TransactionContext,
 };
 use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_messages::protocol::Condition::{self, EndsAt, InHeaders};
@@ -42,7 +42,7 @@ fn with_value(value: &[u8], offset: u64, producer: ProducerStamp) -> Batch {
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
     let offset = offset.to_string();
     let headers = [(EXPECTED_OFFSET.as_bytes(), Some(offset.as_bytes()))];
-    assert_eq!(batch.push(TimestampMs(1), None, Some(value), &headers), Ok(Pushed::Taken));
+    assert_eq!(batch.push(TimestampMs(1), None, Some(value), &headers), Ok(PushOutcome::Taken));
     batch.build(Some(producer)).unwrap()
 }
 
@@ -89,7 +89,7 @@ async fn propose(
     log: LogId,
     condition: Condition,
     batch: &Batch,
-) -> Later<Result<Acknowledged, BrokerError>> {
+) -> BoxedFuture<Result<AcknowledgedBatch, BrokerError>> {
     let broker = cluster.broker(node);
     broker.records().append(&Request::ProduceIf { log, condition }, batch.bytes().clone()).await
 }
@@ -97,7 +97,7 @@ async fn propose(
 /// Sends a batch once, as the Kafka front-end does.
 async fn produce(
     pipeline: &Arc<ProducePipeline>,
-    transaction: Option<InTransaction<'_>>,
+    transaction: Option<TransactionContext<'_>>,
     batch: Batch,
 ) -> Result<u64, BrokerError> {
     let plain = PartitionBatch::new(ChannelRef::Name("orders"), 0, batch.into_bytes());
@@ -251,7 +251,7 @@ fn a_condition_inside_a_transaction_is_refused() {
         let broker = cluster.broker(1);
         let run = broker.transactions().init("bank", 600_000, None).await.unwrap();
         let batch = expecting(3, ProducerStamp { id: run.id, epoch: run.epoch, first_sequence: 0 });
-        let transaction = InTransaction { id: "bank", protocol: Protocol::New };
+        let transaction = TransactionContext { id: "bank", protocol: Protocol::New };
 
         let refused = produce(&broker.records().pipeline(), Some(transaction), batch.in_transaction()).await;
         assert!(matches!(refused, Err(BrokerError::InvalidCondition { .. })), "{refused:?}");

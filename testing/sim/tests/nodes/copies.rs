@@ -16,7 +16,7 @@ impl Cluster {
 
     pub(crate) async fn append_two_kib(&self, group: GroupId, log: LogId) {
         let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
-        assert_eq!(batch.push(TimestampMs(1), None, Some(&[7; 2048]), &[]).unwrap(), Pushed::Taken);
+        assert_eq!(batch.push(TimestampMs(1), None, Some(&[7; 2048]), &[]).unwrap(), PushOutcome::Taken);
         let batch = batch.build(None).unwrap().into_bytes();
         let command = Command::Append { log, append_time: TimestampMs(1), batch };
         self.done(group, command, |outcome| matches!(outcome, Outcome::Appended { .. })).await;

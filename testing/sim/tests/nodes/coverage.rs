@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use tidelog_archive::{Archive, GroupCoverage, Objects};
-use tidelog_operations::restore::{self, Options, Restored, Scratch, Until, Wanted};
+use tidelog_operations::restore::{self, ChannelSelection, Options, RestoreLimit, RestoreReport, Scratch};
 
 use super::*;
 
@@ -18,14 +18,17 @@ impl Cluster {
     }
 
     /// Restores the newest state of `orders` under another name.
-    async fn restore_as(&self, name: &str, until: Option<Until>) -> Restored {
+    async fn restore_as(&self, name: &str, until: Option<RestoreLimit>) -> RestoreReport {
         self.restore_from(self.store.clone().unwrap(), name, Options { until, ..Options::default() }).await
     }
 
-    async fn restore_from(&self, store: Arc<dyn Objects>, name: &str, options: Options) -> Restored {
+    async fn restore_from(&self, store: Arc<dyn Objects>, name: &str, options: Options) -> RestoreReport {
         let archive = Archive::new(store, self.node(0).archive_id().unwrap());
-        let wanted =
-            Wanted { channels: vec!["orders".to_owned()], generation: None, new_name: Some(name.to_owned()) };
+        let wanted = ChannelSelection {
+            channels: vec!["orders".to_owned()],
+            generation: None,
+            new_name: Some(name.to_owned()),
+        };
         let options = Options { wanted, ..options };
         let scratch =
             Scratch { storage: SimDisk::new(0).storage(), dir: PathBuf::from("/"), next_number: 0.into() };
@@ -62,7 +65,7 @@ fn a_partition_whose_leader_has_no_archive_is_not_verified() {
         let copy = &restored.partitions[0];
         assert_eq!((copy.offsets[1], copy.covered.offset), (Offset(3), Offset(3)));
         assert!(copy.covered.time_ms <= written, "{restored:?}");
-        let older = cluster.restore_as("older", Some(Until::Offset(Offset(3)))).await;
+        let older = cluster.restore_as("older", Some(RestoreLimit::Offset(Offset(3)))).await;
         assert!(older.complete, "it wants no later record: {older:?}");
 
         // The witnesses remember it.
@@ -151,7 +154,7 @@ fn an_archive_that_ends_long_before_the_loss_of_its_cluster_is_not_verified() {
         assert_eq!(restored.partitions[0].offsets[1], Offset(3));
         assert!(restored.check().is_err(), "{restored:?}");
         assert!(restored.missing[0].contains("the archive ends 3 min before now"), "{restored:?}");
-        let until = Some(Until::Offset(Offset(3)));
+        let until = Some(RestoreLimit::Offset(Offset(3)));
         let older = restore("older", Options { until, ..Options::default() }).await;
         assert!(older.complete, "it wants no later record: {older:?}");
 

@@ -1,8 +1,8 @@
 //! Retries, reads and compaction of encrypted records.
 
 use tidelog_broker::{
-    BrokerError, ChannelAppend, ChannelRef, InTransaction, Isolation, NewRecord, NoBudget, PartitionBatch,
-    Protocol, TransactionSession,
+    BrokerError, ChannelAppend, ChannelRef, Isolation, NewRecord, NoBudget, PartitionBatch, Protocol,
+    TransactionContext, TransactionSession,
 };
 use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_engine::log::compaction::CompactionGoal;
@@ -21,7 +21,7 @@ fn with_keys(keys: &[u8], producer: Option<ProducerStamp>) -> Batch {
     for key in keys {
         assert_eq!(
             batch.push(TimestampMs((*key).into()), Some(&[*key]), Some(MARKER), &[]),
-            Ok(Pushed::Taken)
+            Ok(PushOutcome::Taken)
         );
     }
     batch.build(producer).unwrap()
@@ -107,7 +107,7 @@ fn a_retry_after_an_abort_is_recognized_across_enable_and_rotate() {
             let batch = PartitionBatch::new(ChannelRef::Name("orders"), 0, records);
             loop {
                 let produced =
-                    pipeline.produce(Some(InTransaction { id, protocol }), vec![batch.clone()], TIMEOUT);
+                    pipeline.produce(Some(TransactionContext { id, protocol }), vec![batch.clone()], TIMEOUT);
                 match produced.await.await.remove(0).result.unwrap() {
                     Err(BrokerError::Transaction(tidelog_broker::TransactionRefusal::FollowsAbort)) => {}
                     result => break result.map(|acknowledged| acknowledged.duplicate),

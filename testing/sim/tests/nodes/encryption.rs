@@ -8,7 +8,7 @@ use tidelog_engine::encryption::MasterKeys;
 use tidelog_messages::protocol::FetchRequest;
 use tidelog_node::runtime::StartError;
 use tidelog_operations::{AdminClient, keys};
-use tidelog_sim::Unlimited;
+use tidelog_sim::UnlimitedBudget;
 use tidelog_sim::backups::Tool;
 use tidelog_sim::keys::{CONTROL, MARKER, Marker, marked_files, master_id, master_keys};
 use tidelog_state::versions::TEST_APPLY_VERSION;
@@ -27,7 +27,7 @@ fn batch_with(marker: Marker, value: u64) -> Bytes {
     let text = [value.to_le_bytes(), *marker].concat();
     let marker = marker.as_slice();
     let pushed = batch.push(TimestampMs(1), Some(&text), Some(&text), &[(marker, Some(marker))]);
-    assert_eq!(pushed.unwrap(), Pushed::Taken);
+    assert_eq!(pushed.unwrap(), PushOutcome::Taken);
     batch.build(None).unwrap().into_bytes()
 }
 
@@ -115,7 +115,7 @@ impl Cluster {
                 isolation: Isolation::Uncommitted,
             };
 
-            let fetch = async || broker.records().fetch(&request, &mut Unlimited).await;
+            let fetch = async || broker.records().fetch(&request, &mut UnlimitedBudget).await;
             let fetched = Box::pin(self.retried(fetch)).await;
             for mut batches in fetched.batches {
                 while let Some(batch) = AnyBatch::take_first(&mut batches, BatchLimits::CAP).unwrap() {

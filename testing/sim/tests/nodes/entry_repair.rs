@@ -7,10 +7,10 @@ use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::defects::{Defect, play};
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation};
 use tidelog_engine::storage::{OpenMode, Position, read_whole};
-use tidelog_node::runtime::GivenUp;
+use tidelog_node::runtime::DiscardedState;
 use tidelog_wire::ids::{RaftIndex, ReplicaId};
 
-use super::write_once::{LOGS, Written};
+use super::write_once::{LOGS, WrittenLog};
 use super::*;
 
 const RAFT_LOG: &str = "/data/raft/sim.log";
@@ -18,17 +18,17 @@ const ALL: [usize; 3] = [0, 1, 2];
 
 /// Where a node has the batches of its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stored {
+enum BatchStorage {
     Inline,
     ByReference,
 }
 
-const BOTH: [Stored; 2] = [Stored::Inline, Stored::ByReference];
+const BOTH: [BatchStorage; 2] = [BatchStorage::Inline, BatchStorage::ByReference];
 
-fn cluster(stored: Stored) -> Cluster {
+fn cluster(stored: BatchStorage) -> Cluster {
     let mut cluster = write_once::cluster(1).with_ordered_messages();
     let settings = &mut cluster.settings;
-    settings.write_ahead_bytes = (stored == Stored::ByReference).then_some(1);
+    settings.write_ahead_bytes = (stored == BatchStorage::ByReference).then_some(1);
     // A checkpoint or a scrub would end the damage without a repair.
     settings.checkpoint_micros = 600_000_000;
     settings.scrub_micros = 36_000_000_000;
@@ -38,7 +38,7 @@ fn cluster(stored: Stored) -> Cluster {
 
 /// Eight committed appends that no checkpoint covers.
 struct Tail {
-    written: Written,
+    written: WrittenLog,
     /// The index of the first one.
     first: u64,
     replicas: Vec<Option<ReplicaId>>,
@@ -52,12 +52,12 @@ impl Cluster {
         } else {
             let (group, log) = self.begin().await;
             self.settle(group).await;
-            Written { group, log, end: 3 }
+            WrittenLog { group, log, end: 3 }
         };
         self.append_tail(written, hung).await
     }
 
-    async fn append_tail(&self, mut written: Written, hung: &[usize]) -> Tail {
+    async fn append_tail(&self, mut written: WrittenLog, hung: &[usize]) -> Tail {
         self.hang_checkpoints(hung);
         let first = self.node(1).applied(written.group).get() + 1;
         for _ in 0..8 {
@@ -142,7 +142,7 @@ impl Cluster {
 /// Regression: a replica with a bad block in its raft log restarted again and again, although the others had the entry.
 #[test]
 fn replicas_with_different_unreadable_entries_repair_each_other() {
-    cluster(Stored::Inline).play(async |cluster| {
+    cluster(BatchStorage::Inline).play(async |cluster| {
         let mut tail = cluster.begin_with_tail(&ALL).await;
         cluster.kill_and_damage(&tail, [&[], &[], &[]]);
         for (number, nth) in [(0, 2), (1, 5), (2, 3)] {
@@ -157,7 +157,7 @@ fn replicas_with_different_unreadable_entries_repair_each_other() {
 /// Both other nodes answer that they cannot help. With a damaged entry, the replica would give up then.
 #[test]
 fn a_replica_that_cannot_read_the_only_intact_copy_gives_nothing_up() {
-    cluster(Stored::Inline).play(async |cluster| {
+    cluster(BatchStorage::Inline).play(async |cluster| {
         let mut tail = cluster.begin_with_tail(&ALL).await;
         cluster.kill_and_damage(&tail, [&[4], &[4], &[]]);
         cluster.spoil_append(2, &tail, 4);
@@ -190,12 +190,12 @@ impl Cluster {
         file.write_at(Position::ZERO, &[content]).unwrap();
     }
 
-    fn demanded(&self, number: u64) -> Option<GivenUp> {
+    fn demanded(&self, number: u64) -> Option<DiscardedState> {
         self.node(number).watch_reformat().borrow().as_ref().map(|reformat| reformat.given_up)
     }
 
     /// Restarts a node as a server does, once the node demands it.
-    async fn restart_on_demand(&mut self, number: u64, given_up: GivenUp) {
+    async fn restart_on_demand(&mut self, number: u64, given_up: DiscardedState) {
         self.wait("the node demands a restart", |cluster| cluster.demanded(number).is_some()).await;
         assert_eq!(self.demanded(number), Some(given_up));
         self.kill(number);
@@ -224,7 +224,7 @@ fn a_node_with_an_unreadable_raft_log_joins_again_once_the_others_have_its_data(
             cluster.throughout(Duration::from_secs(20), "the group waits for node 1", waits).await;
 
             cluster.start(1).await;
-            cluster.restart_on_demand(0, GivenUp::Promises).await;
+            cluster.restart_on_demand(0, DiscardedState::Promises).await;
             cluster.append_next(&mut tail.written).await;
             cluster.wait_for_values(&tail.written).await;
             cluster.wait("a replica runs", |cluster| cluster.running_replica(0, group).is_some()).await;
@@ -244,7 +244,7 @@ fn a_node_that_can_read_its_raft_log_again_restarts_although_that_is_damaged() {
 
         content[2] ^= 1;
         cluster.end_read_error(0, &content);
-        cluster.restart_on_demand(0, GivenUp::Nothing).await;
+        cluster.restart_on_demand(0, DiscardedState::Nothing).await;
     });
 }
 
@@ -270,7 +270,7 @@ fn nodes_that_all_cannot_read_their_raft_logs_continue_unharmed_after_the_error(
             let all_read = |cluster: &Cluster| (0..NODES).all(|number| cluster.demanded(number).is_some());
             cluster.wait("all nodes have read their raft logs", all_read).await;
             for number in 0..NODES {
-                cluster.restart_on_demand(number, GivenUp::Nothing).await;
+                cluster.restart_on_demand(number, DiscardedState::Nothing).await;
             }
             cluster.heals(&mut tail).await;
         });
@@ -282,7 +282,7 @@ fn nodes_that_all_cannot_read_their_raft_logs_continue_unharmed_after_the_error(
 fn a_frame_between_two_damaged_ones_stays_for_the_replicas_that_need_it() {
     for defect in [None, Some(Defect::OpenLogsBeforeRepair)] {
         play(defect);
-        cluster(Stored::ByReference).play(async |cluster| {
+        cluster(BatchStorage::ByReference).play(async |cluster| {
             let tail = cluster.begin_with_tail(&ALL).await;
             cluster.kill_and_damage(&tail, [&[1, 5], &[3], &[3]]);
             cluster.start_these(&[0, 1, 2]).await;
@@ -335,7 +335,7 @@ fn replicas_give_up_for_good_if_no_node_has_an_intact_copy() {
             cluster.start(0).await;
             assert!(is_lost(cluster, 0), "{stored:?}");
             // Only frames that were written ahead are synced.
-            assert!(stored == Stored::Inline || segments(cluster) == before);
+            assert!(stored == BatchStorage::Inline || segments(cluster) == before);
         });
     }
 }
@@ -345,7 +345,7 @@ fn replicas_give_up_for_good_if_no_node_has_an_intact_copy() {
 #[test]
 fn a_replica_that_gives_up_keeps_the_logs_that_are_newer_than_its_checkpoint() {
     for restarts_node in [true, false] {
-        cluster(Stored::Inline).play(async |cluster| {
+        cluster(BatchStorage::Inline).play(async |cluster| {
             cluster.start_these(&[0, 1, 2]).await;
             // A new cluster raises its apply version, which takes a checkpoint.
             cluster.pause(Duration::from_secs(10)).await;
@@ -354,7 +354,7 @@ fn a_replica_that_gives_up_keeps_the_logs_that_are_newer_than_its_checkpoint() {
             cluster.wait_for_records(log, 0).await;
             cluster.pause(Duration::from_secs(10)).await;
 
-            let mut tail = cluster.append_tail(Written { group, log, end: 0 }, &[1, 2]).await;
+            let mut tail = cluster.append_tail(WrittenLog { group, log, end: 0 }, &[1, 2]).await;
             let checkpoints = cluster.nodes[0].checkpoints(false);
             assert!(checkpoints[&group].logs.iter().all(|known| known.log != log));
             if restarts_node {
@@ -414,7 +414,7 @@ fn a_compacted_entry_comes_from_a_segment_or_the_replica_is_replaced() {
             cluster.wait_for_values(&tail.written).await;
             cluster.wait("a replica runs", |cluster| cluster.running_replicas(group)[0].is_some()).await;
             let is_same = cluster.running_replicas(group) == tail.replicas;
-            assert_eq!(is_same, stored == Stored::ByReference, "{stored:?}");
+            assert_eq!(is_same, stored == BatchStorage::ByReference, "{stored:?}");
         });
     }
 }
@@ -427,7 +427,7 @@ fn a_damaged_entry_of_a_replaced_leader_is_discarded() {
         play(defect);
         cluster(stored).play(async |cluster| {
             let mut tail = cluster.begin_with_tail(&[1]).await;
-            let Written { group, log, .. } = tail.written;
+            let WrittenLog { group, log, .. } = tail.written;
             let stale = RaftIndex(cluster.node(1).applied(group).get() + 1);
             cluster.cut(1, 0);
             cluster.cut(1, 2);
@@ -457,7 +457,7 @@ fn a_damaged_entry_of_a_replaced_leader_is_discarded() {
 /// The group has no majority without the replica, so it must not give up.
 #[test]
 fn a_repair_waits_for_disk_space_and_then_survives_a_power_cut() {
-    cluster(Stored::ByReference).play(async |cluster| {
+    cluster(BatchStorage::ByReference).play(async |cluster| {
         let mut tail = cluster.begin_with_tail(&ALL).await;
         let group = tail.written.group;
         cluster.kill_and_damage(&tail, [&[2], &[], &[]]);
@@ -482,7 +482,7 @@ fn a_repair_waits_for_disk_space_and_then_survives_a_power_cut() {
 /// A disk error restarts the replica, which then reads its entries again.
 #[test]
 fn a_running_node_repairs_its_entries() {
-    cluster(Stored::Inline).play(async |cluster| {
+    cluster(BatchStorage::Inline).play(async |cluster| {
         let mut tail = cluster.begin_with_tail(&[]).await;
         cluster.damage_append(0, &tail, 2);
         cluster.nodes[0].disk.inject(Fault::next(Operation::Write, Failure::Io).on_path("logs/"));

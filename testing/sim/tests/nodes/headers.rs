@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence};
 use tidelog_engine::storage::{OpenMode, Position, read_whole};
 use tidelog_state::logs::LogCommand;
 
@@ -209,7 +209,7 @@ fn a_bad_block_that_only_the_archive_meets_is_repaired() {
         // The node must not learn the age of the segment before the block goes bad.
         let disk = &cluster.nodes[leader].disk;
         let fault = Fault::next(Operation::Open, Failure::Io).on_path(path.to_str().unwrap());
-        disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        disk.inject(Fault { lasting: Recurrence::Always, ..fault });
         cluster.pause(Duration::from_secs(10)).await;
         disk.clear_faults();
         assert_eq!(archived(cluster), before);

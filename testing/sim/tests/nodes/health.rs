@@ -1,7 +1,7 @@
 //! The health verdict while nodes and links fail, and requests that one node passes to another.
 
 use tidelog_broker::Principal;
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence};
 use tidelog_engine::storage::{Position, read_whole};
 use tidelog_messages::protocol::{Answer, ErrorCode, FindingKind, Health, Level, OffsetSpec, Request};
 use tidelog_state::cluster::NodeState;
@@ -125,7 +125,7 @@ fn checkpoints_that_keep_failing_are_named_until_one_succeeds() {
         let (group, log) = cluster.begin().await;
         cluster.settle(group).await;
         let fault = Fault::next(Operation::Create, Failure::NoHandles).on_path("checkpoints");
-        cluster.nodes[2].disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        cluster.nodes[2].disk.inject(Fault { lasting: Recurrence::Always, ..fault });
         cluster.append(group, log, 3).await;
         cluster.pause(Duration::from_secs(100)).await;
         assert_eq!(cluster.broker(0).monitoring().health().await.unwrap().findings, []);

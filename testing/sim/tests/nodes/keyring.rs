@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use tidelog_engine::encryption::{KeyError, key_file};
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence};
 use tidelog_engine::storage::{Position, read_whole};
 use tidelog_messages::protocol::{AccessRequest, NewChannel};
 use tidelog_node::keys::KeysError;
-use tidelog_node::runtime::{GivenUp, StartError};
+use tidelog_node::runtime::{DiscardedState, StartError};
 use tidelog_operations::keys;
 use tidelog_sim::keys::{key_files, master_id, master_keys};
 use tidelog_tls::scram::{self, ScramHash, ScramKeys};
@@ -125,7 +125,7 @@ fn a_retirement_waits_for_a_node_that_has_just_started() {
         cluster.kill(follower);
         let disk = cluster.nodes[usize::try_from(follower).unwrap()].disk.clone();
         disk.inject(Fault {
-            lasting: Lasting::Always,
+            lasting: Recurrence::Always,
             ..Fault::next(Operation::Sync, Failure::Io).on_path(".key")
         });
         cluster.start(follower).await;
@@ -277,7 +277,7 @@ fn a_restart_that_gives_nothing_up_checks_the_master_keys() {
         cluster.begin_encrypted().await;
         cluster.produce_marked(3).await;
         cluster.kill(2);
-        cluster.nodes[2].start = Start::Rejoin { given_up: GivenUp::Nothing };
+        cluster.nodes[2].start = Start::Rejoin { given_up: DiscardedState::Nothing };
 
         let error = cluster.refused_start(2, master_keys([1]));
 

@@ -73,7 +73,7 @@ use tidelog_state::outcome::Outcome;
 use tidelog_testkit::sized;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, NodeId, Offset, Partition, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 const NODES: u64 = 3;
 /// Longest wait for a condition in virtual time.
@@ -244,6 +244,6 @@ fn batch(value: u64) -> Bytes {
 fn batch_at(time: TimestampMs, value: u64) -> Bytes {
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
     let pushed = batch.push(time, None, Some(&value.to_le_bytes()), &[]);
-    assert_eq!(pushed.unwrap(), Pushed::Taken);
+    assert_eq!(pushed.unwrap(), PushOutcome::Taken);
     batch.build(None).unwrap().into_bytes()
 }

@@ -20,7 +20,7 @@ const SEGMENTS: [[&str; 4]; 3] = [
 const SEEDS: u64 = 6;
 
 /// A log that node 1 has compacted, and node 0 has not. Node 2 is down.
-struct Uneven {
+struct UnevenLog {
     group: GroupId,
     log: LogId,
     bases: Vec<Offset>,
@@ -35,7 +35,7 @@ enum Tombstones {
 }
 
 impl Cluster {
-    async fn begin_uneven(&mut self, tombstones: Tombstones) -> Uneven {
+    async fn begin_uneven(&mut self, tombstones: Tombstones) -> UnevenLog {
         self.settings.archived_beyond = None;
         self.settings.write_ahead_bytes = None;
         let (group, log) = self.begin().await;
@@ -71,7 +71,7 @@ impl Cluster {
         let compacted = |cluster: &Self, number| cluster.node(number).reader(log).unwrap().compacted();
         self.wait("node 1 compacts the log", |cluster| compacted(cluster, 1).has_reached(goal)).await;
         assert_eq!(compacted(self, 0).keys, Offset::ZERO);
-        Uneven { group, log, bases, goal }
+        UnevenLog { group, log, bases, goal }
     }
 
     /// Returns the base offset of the next segment.
@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     /// Flips a bit of `key` in one of [`SEGMENTS`], or of its first frame if the key is gone. The node finds that.
-    fn damage_key(&self, number: u64, uneven: &Uneven, (segment, key): (usize, &str)) {
+    fn damage_key(&self, number: u64, uneven: &UnevenLog, (segment, key): (usize, &str)) {
         let disk = &self.nodes[usize::try_from(number).unwrap()].disk;
         let reader = self.node(number).reader(uneven.log).unwrap();
         let path = reader.segment_path(uneven.bases[segment]);
@@ -102,7 +102,7 @@ impl Cluster {
     }
 
     /// Waits until all nodes have the same intact files, with the last record of each key.
-    async fn expect_healed(&mut self, Uneven { group, log, goal, .. }: Uneven) {
+    async fn expect_healed(&mut self, UnevenLog { group, log, goal, .. }: UnevenLog) {
         let is_healed = |cluster: &Self| {
             cluster.handles().iter().all(|node| {
                 let reader = node.reader(log).filter(|reader| reader.compacted().has_reached(goal));
@@ -133,7 +133,7 @@ impl Cluster {
 fn keyed(key: &str, value: Option<&str>) -> Bytes {
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
     let pushed = batch.push(TimestampMs(1), Some(key.as_bytes()), value.map(str::as_bytes), &[]);
-    assert_eq!(pushed.unwrap(), Pushed::Taken);
+    assert_eq!(pushed.unwrap(), PushOutcome::Taken);
     batch.build(None).unwrap().into_bytes()
 }
 

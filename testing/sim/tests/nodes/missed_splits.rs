@@ -1,22 +1,22 @@
-//! A voter is away while its group splits, and returns after the others have compacted their raft logs.
+//! A voter is away while its raft group splits, and returns after the others have compacted their raft logs.
 
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::defects::{Defect, assert_caught};
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence};
 use tidelog_state::cluster::Replication;
 use tidelog_state::splits::SplitPlan;
 use tidelog_wire::ids::RaftIndex;
 
-use super::write_once::Written;
+use super::write_once::WrittenLog;
 use super::*;
 
 /// Returns the parent, which node 1 leads, the plan that takes its only log, and the records that the child must have.
-async fn begin(cluster: &mut Cluster) -> (GroupId, SplitPlan, Written) {
+async fn begin(cluster: &mut Cluster) -> (GroupId, SplitPlan, WrittenLog) {
     let (parent, log) = cluster.begin().await;
     cluster.settle(parent).await;
     let child = cluster.node(0).catalogue().next_group();
     let plan = SplitPlan { child, replication: Replication::Auto, logs: [log].into() };
-    (parent, plan, Written { group: child, log, end: 3 })
+    (parent, plan, WrittenLog { group: child, log, end: 3 })
 }
 
 /// Lets nodes 0 and 1 compact all entries that they have now, and the next one. Returns the last of those that they have.
@@ -39,7 +39,7 @@ async fn note(cluster: &Cluster, command: MetaCommand) {
 /// The disk refuses this operation on the files of `group` in `folder`, until its faults are cleared.
 pub(super) fn refuse(node: &SimNode, operation: Operation, folder: &str, group: GroupId) {
     let fault = Fault::next(operation, Failure::Io).on_path(&format!("{folder}/{group}/"));
-    node.disk.inject(Fault { lasting: Lasting::Always, ..fault });
+    node.disk.inject(Fault { lasting: Recurrence::Always, ..fault });
 }
 
 /// Starts node 2, which gets a snapshot of the `parent` and none of its `child`.
@@ -125,7 +125,7 @@ async fn kill_with_entry(cluster: &mut Cluster, parent: GroupId, plan: SplitPlan
 }
 
 /// Node 2 has made the first checkpoint of the child itself, and then gets all its records.
-async fn expect_child(cluster: &Cluster, written: &Written) {
+async fn expect_child(cluster: &Cluster, written: &WrittenLog) {
     let has_child = cluster.nodes[2]
         .checkpoints(true)
         .get(&written.group)

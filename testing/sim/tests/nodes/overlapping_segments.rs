@@ -1,7 +1,7 @@
 //! One replica divides its records into other segments than the rest, and both kinds reach the archive.
 
 use tidelog_archive::Archive;
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence};
 use tidelog_sim::backups::restore;
 use tidelog_state::logs::LogCommand;
 
@@ -29,7 +29,7 @@ impl Cluster {
         let disk = self.nodes[usize::try_from(ODD).unwrap()].disk.clone();
         self.kill(ODD);
         let fault = Fault::next(Operation::Open, Failure::Io).on_path(segment.to_str().unwrap());
-        disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        disk.inject(Fault { lasting: Recurrence::Always, ..fault });
         self.start(ODD).await;
         disk.clear_faults();
     }

@@ -1,8 +1,8 @@
 //! Producers and transactions beside other principals, on followers, and after the loss of a participant.
 
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, InTransaction, PartitionBatch, Principal, Protocol, TransactionRefusal,
-    TransactionSession,
+    Broker, BrokerError, ChannelRef, PartitionBatch, Principal, Protocol, TransactionContext,
+    TransactionRefusal, TransactionSession,
 };
 use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::{Acl, Operation};
@@ -18,7 +18,7 @@ const ID: &str = "bank";
 
 fn batch_of(ProducerEpoch { id, epoch }: ProducerEpoch, first_sequence: i32) -> Batch {
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(batch.push(TimestampMs(1), None, Some(b"paid"), &[]), Ok(Pushed::Taken));
+    assert_eq!(batch.push(TimestampMs(1), None, Some(b"paid"), &[]), Ok(PushOutcome::Taken));
     batch.build(Some(ProducerStamp { id, epoch, first_sequence })).unwrap()
 }
 
@@ -29,7 +29,7 @@ async fn write(broker: Arc<Broker>, channel: &str, producer: ProducerEpoch) {
     let produced = broker
         .records()
         .pipeline()
-        .produce(Some(InTransaction { id: ID, protocol: Protocol::New }), batches, TIMEOUT)
+        .produce(Some(TransactionContext { id: ID, protocol: Protocol::New }), batches, TIMEOUT)
         .await;
     produced.await.remove(0).result.unwrap().unwrap();
 }

@@ -16,7 +16,7 @@ use tidelog_state::logs::LogCommand;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::records::{DELIVER_AT, Record, Records};
 
-use super::broker::Unlimited;
+use super::broker::UnlimitedBudget;
 use super::*;
 
 const GROUP: &str = "workers";
@@ -117,7 +117,7 @@ impl Cluster {
         let mut builder = BatchBuilder::new(Codec::None, limits);
         let append_time = self.node(0).append_time();
         let headers = [(header.0.as_bytes(), Some(header.1.as_bytes()))];
-        assert_eq!(builder.push(TimestampMs(7), Some(b"key"), Some(value), &headers), Ok(Pushed::Taken));
+        assert_eq!(builder.push(TimestampMs(7), Some(b"key"), Some(value), &headers), Ok(PushOutcome::Taken));
         let batch = builder.build(None).unwrap().into_bytes();
         let append = Command::Append { log, append_time, batch: batch.clone() };
         self.done(group, append, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
@@ -140,7 +140,8 @@ impl Cluster {
             acknowledgements: Vec::new(),
         };
         self.retried(async || {
-            let taken = self.leading_broker(group)?.queues().take_native(&request, &mut Unlimited).await;
+            let taken =
+                self.leading_broker(group)?.queues().take_native(&request, &mut UnlimitedBudget).await;
             let (taken, batches) = taken.map_err(|error| error.to_string())?;
             Ok::<_, String>((taken.holder, only_record(batches.first().ok_or("no job")?)))
         })
@@ -674,8 +675,9 @@ impl Session {
         let queues = self.broker.queues();
         let wait = Duration::from_secs(30);
         let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait, asks_in_turn: false };
-        let taken =
-            queues.take(GROUP, &self.worker, &[self.log], limits, queues.pending(), &mut Unlimited).await;
+        let taken = queues
+            .take(GROUP, &self.worker, &[self.log], limits, queues.pending(), &mut UnlimitedBudget)
+            .await;
         taken?.logs.pop().map(|(_, acquired)| Ok(acquired?.ranges[0].first.get())).transpose()
     }
 

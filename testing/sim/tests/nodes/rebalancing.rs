@@ -1,7 +1,7 @@
 //! What operators see of splits and moves, and how they steer them.
 
 use tidelog_broker::Principal;
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence};
 use tidelog_messages::protocol::{
     self, Answer, BalanceAnswer, BalancePlan, BalanceRequest, BalanceState, ErrorCode, ErrorReply, Finding,
     FindingKind, Level, Request,
@@ -110,7 +110,7 @@ fn a_copy_that_never_completes_is_named_and_is_not_in_sync() {
         let (group, _) = begin(cluster).await;
         add_fourth_node(cluster).await;
         let fault = Fault::next(Operation::Create, Failure::NoHandles).on_path("staging");
-        cluster.nodes[3].disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        cluster.nodes[3].disk.inject(Fault { lasting: Recurrence::Always, ..fault });
 
         let replica = cluster.node(2).status(group).unwrap().replica;
         cluster

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence};
 use tidelog_state::logs::LogCommand;
 
 use super::*;
@@ -18,7 +18,7 @@ const LARGE_RESERVE_BYTES: u64 = 1 << 20;
 
 /// What happens to the old records while node 2 is away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Old {
+pub(crate) enum OldRecords {
     /// They are in small segments, and are trimmed.
     Trimmed,
     /// They are in the active segment, and are trimmed.
@@ -31,14 +31,14 @@ pub(crate) enum Old {
 
 impl Cluster {
     /// Starts node 2 again, without its links. Returns the group, and the log before and after the node was away.
-    pub(crate) async fn return_to_small_disk(&mut self, old: Old) -> (GroupId, LogId, LogId) {
+    pub(crate) async fn return_to_small_disk(&mut self, old: OldRecords) -> (GroupId, LogId, LogId) {
         self.prepare_small_disks();
-        if old == Old::Kept {
+        if old == OldRecords::Kept {
             self.settings.reserve_bytes = LARGE_RESERVE_BYTES;
         }
 
         let (group, old_log) = self.begin().await;
-        if old != Old::TrimmedInActiveSegment {
+        if old != OldRecords::TrimmedInActiveSegment {
             let command = LogCommand::SetSegmentBytes { bytes: 64 << 10 };
             self.done(group, Command::Log { log: old_log, command }, |_| true).await;
         }
@@ -49,14 +49,17 @@ impl Cluster {
         self.settle(group).await;
         self.kill(2);
 
-        let new_log = if old == Old::Deleted { self.replace_channel(group, old_log).await } else { old_log };
+        let new_log =
+            if old == OldRecords::Deleted { self.replace_channel(group, old_log).await } else { old_log };
         match old {
-            Old::Trimmed | Old::TrimmedInActiveSegment => self.replace_records(group, new_log).await,
-            Old::Deleted | Old::Kept => self.fill(group, new_log).await,
+            OldRecords::Trimmed | OldRecords::TrimmedInActiveSegment => {
+                self.replace_records(group, new_log).await;
+            }
+            OldRecords::Deleted | OldRecords::Kept => self.fill(group, new_log).await,
         }
 
         self.start_without_links(old_log).await;
-        self.nodes[2].disk.set_free_bytes(if old == Old::Kept { 0 } else { HALF_BYTES });
+        self.nodes[2].disk.set_free_bytes(if old == OldRecords::Kept { 0 } else { HALF_BYTES });
         (group, old_log, new_log)
     }
 
@@ -145,7 +148,7 @@ impl Cluster {
 
 /// Cuts the power of node 2 before each change of its disk, until it catches up without that. Returns the number of starts
 /// without the old records.
-fn cut_power_at_each_step(old: Old) -> u32 {
+fn cut_power_at_each_step(old: OldRecords) -> u32 {
     let mut returned = None;
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
         let (group, _, log) = cluster.return_to_small_disk(old).await;
@@ -187,14 +190,14 @@ fn cut_power_at_each_step(old: Old) -> u32 {
 /// those. It stayed behind until somebody deleted its data directory.
 #[test]
 fn a_returning_node_drops_its_trimmed_segments_and_survives_a_power_cut_at_each_step() {
-    assert!(cut_power_at_each_step(Old::Trimmed) > 0, "no power cut came before the installation");
+    assert!(cut_power_at_each_step(OldRecords::Trimmed) > 0, "no power cut came before the installation");
 }
 
 /// Regression: the node kept each active segment. With many partitions, these had almost all of its obsolete records.
 #[test]
 fn it_also_drops_the_trimmed_records_of_an_active_segment() {
     assert!(
-        cut_power_at_each_step(Old::TrimmedInActiveSegment) > 0,
+        cut_power_at_each_step(OldRecords::TrimmedInActiveSegment) > 0,
         "no power cut came before the installation"
     );
 }
@@ -202,19 +205,19 @@ fn it_also_drops_the_trimmed_records_of_an_active_segment() {
 /// Regression: the node kept the files of the channels that were deleted while it was away.
 #[test]
 fn it_also_drops_the_records_of_a_deleted_channel() {
-    assert!(cut_power_at_each_step(Old::Deleted) > 0, "no power cut came before the installation");
+    assert!(cut_power_at_each_step(OldRecords::Deleted) > 0, "no power cut came before the installation");
 }
 
 /// Regression: each fetch wanted to leave 64 MiB free. So a full follower could not fetch 22 KB, and no later trim reached it.
 #[test]
 fn a_snapshot_may_use_the_disk_reserve_and_drops_no_other_record() {
-    assert_eq!(cut_power_at_each_step(Old::Kept), 0);
+    assert_eq!(cut_power_at_each_step(OldRecords::Kept), 0);
 }
 
 #[test]
 fn a_snapshot_that_would_exhaust_the_disk_waits_for_space() {
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
-        let (group, _, log) = cluster.return_to_small_disk(Old::Trimmed).await;
+        let (group, _, log) = cluster.return_to_small_disk(OldRecords::Trimmed).await;
         cluster.fill(group, log).await;
         cluster.links.join();
 
@@ -238,12 +241,12 @@ fn a_snapshot_that_would_exhaust_the_disk_waits_for_space() {
 #[test]
 fn a_manifest_that_finds_the_disk_full_releases_the_reserve() {
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
-        let (group, _, log) = cluster.return_to_small_disk(Old::Kept).await;
+        let (group, _, log) = cluster.return_to_small_disk(OldRecords::Kept).await;
         let disk = cluster.nodes[2].disk.clone();
         // No other write needs the reserve.
         disk.set_free_bytes(LARGE_RESERVE_BYTES / 2);
         let full = Fault::next(Operation::Write, Failure::NoSpace).on_path("manifest");
-        disk.inject(Fault { lasting: Lasting::Always, ..full });
+        disk.inject(Fault { lasting: Recurrence::Always, ..full });
         cluster.links.join();
 
         cluster.wait("the reserve is released", |_| !disk.files().contains(&"/data/reserve".into())).await;
@@ -257,7 +260,7 @@ fn a_manifest_that_finds_the_disk_full_releases_the_reserve() {
 #[test]
 fn preallocated_space_counts_as_free_for_a_snapshot() {
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
-        let (group, _, log) = cluster.return_to_small_disk(Old::Trimmed).await;
+        let (group, _, log) = cluster.return_to_small_disk(OldRecords::Trimmed).await;
         cluster.fill(group, log).await;
         let disk = &cluster.nodes[2].disk;
         let active = disk.files().into_iter().filter(|path| path.starts_with("/data/logs")).max().unwrap();

@@ -56,7 +56,7 @@ impl Throttle {
 async fn produce(cluster: &Cluster) {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     for _ in 0..BATCH_RECORDS {
-        assert_eq!(builder.push(TimestampMs(1), None, Some(&[7; 100]), &[]).unwrap(), Pushed::Taken);
+        assert_eq!(builder.push(TimestampMs(1), None, Some(&[7; 100]), &[]).unwrap(), PushOutcome::Taken);
     }
 
     let records = builder.build(None).unwrap().into_bytes();

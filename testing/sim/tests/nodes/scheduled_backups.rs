@@ -12,7 +12,7 @@ use tidelog_node::runtime::BackupSchedule;
 use tidelog_operations::AdminClient;
 use tidelog_operations::backup::{self, Options, schedule};
 use tidelog_sim::backups::restore;
-use tidelog_sim::node::Running;
+use tidelog_sim::node::NodeProcess;
 
 use super::*;
 
@@ -43,7 +43,7 @@ impl Cluster {
     /// The first backup of each node takes so much longer.
     fn follow_slow_schedule(&self, delay: Duration) {
         for (number, node) in (0..).zip(&self.nodes) {
-            let Running { process, broker, .. } = node.running.as_ref().unwrap();
+            let NodeProcess { process, broker, .. } = node.running.as_ref().unwrap();
             let link = Link {
                 broker: Arc::clone(broker),
                 node: self.node(number),

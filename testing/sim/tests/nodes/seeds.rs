@@ -1,7 +1,7 @@
 //! Runs the simulator: a seed determines its run, and some seeds have no violation.
 
 use tidelog_engine::defects::Defect;
-use tidelog_sim::coverage::Seen;
+use tidelog_sim::coverage::CoverageEvent;
 use tidelog_sim::defects::{Catcher, catcher};
 use tidelog_sim::run::{SeedReport, play, play_all};
 use tidelog_sim::settings::{Focus, Settings};
@@ -26,7 +26,7 @@ fn runs_are_not_empty_and_their_summary_counts_what_has_happened() {
     assert_eq!((summary.played, summary.violations.first_key_value()), (seeds, None));
     assert_eq!(summary.encrypted, seeds / 2);
 
-    let acknowledged = summary.coverage.of(Seen::Acknowledged);
+    let acknowledged = summary.coverage.of(CoverageEvent::Acknowledged);
     let crashes = summary.crashes;
     assert!(
         acknowledged > sized(125, 500) && crashes > sized(5, 20),
@@ -37,7 +37,7 @@ fn runs_are_not_empty_and_their_summary_counts_what_has_happened() {
 
 /// Simulates the seeds with a focus until all events have occurred, and returns the last one. A change of the timing
 /// gives each seed another run, so no test relies on one seed for an event.
-fn play_until(focus: Focus, events: &[Seen]) -> SeedReport {
+fn play_until(focus: Focus, events: &[CoverageEvent]) -> SeedReport {
     let mut unseen = events.to_vec();
     let mut seeds = (1..).filter(|seed| Settings::of(*seed).focus == Some(focus));
     let mut played = Vec::new();
@@ -55,7 +55,12 @@ fn play_until(focus: Focus, events: &[Seen]) -> SeedReport {
 
 #[test]
 fn queues_of_a_run_with_faults_finish_each_record() {
-    let events = [Seen::RecordAccepted, Seen::Redelivered, Seen::RecordReleased, Seen::RecordGivenUp];
+    let events = [
+        CoverageEvent::RecordAccepted,
+        CoverageEvent::Redelivered,
+        CoverageEvent::RecordReleased,
+        CoverageEvent::RecordGivenUp,
+    ];
     let last = play_until(Focus::Queues, &events);
     assert_eq!(play(last.seed, None, false).trace_hash, last.trace_hash, "seed {}", last.seed);
 }
@@ -64,18 +69,28 @@ fn queues_of_a_run_with_faults_finish_each_record() {
 fn transactions_of_a_run_with_faults_are_atomic() {
     play_until(
         Focus::Transactions,
-        &[Seen::TransactionCommitted, Seen::TransactionAborted, Seen::AbortedHidden],
+        &[
+            CoverageEvent::TransactionCommitted,
+            CoverageEvent::TransactionAborted,
+            CoverageEvent::AbortedHidden,
+        ],
     );
 }
 
 #[test]
 fn groups_of_a_run_with_damaged_entries_heal() {
-    play_until(Focus::DamagedEntries, &[Seen::UncoveredEntriesDamaged, Seen::EntriesRepaired]);
+    play_until(
+        Focus::DamagedEntries,
+        &[CoverageEvent::UncoveredEntriesDamaged, CoverageEvent::EntriesRepaired],
+    );
 }
 
 #[test]
 fn runs_on_slow_machines_go_on_without_a_zone() {
-    play_until(Focus::SlowMachines, &[Seen::SlowDisksSurvived, Seen::SlowProcessorsSurvived]);
+    play_until(
+        Focus::SlowMachines,
+        &[CoverageEvent::SlowDisksSurvived, CoverageEvent::SlowProcessorsSurvived],
+    );
 }
 
 #[test]
@@ -92,7 +107,11 @@ fn each_defect_that_no_search_covers_is_in_its_test() {
 fn backups_of_a_run_with_faults_can_be_restored() {
     let last = play_until(
         Focus::Backups,
-        &[Seen::BackupRestored, Seen::TransactionRestored, Seen::ScheduledBackupTaken],
+        &[
+            CoverageEvent::BackupRestored,
+            CoverageEvent::TransactionRestored,
+            CoverageEvent::ScheduledBackupTaken,
+        ],
     );
     assert_eq!(play(last.seed, None, false).trace_hash, last.trace_hash, "seed {}", last.seed);
 }

@@ -520,7 +520,7 @@ fn a_parent_that_lags_gives_up_the_log_if_another_node_has_more_of_the_child() {
     evidence[0].node = NodeId(3);
 
     let lost = BTreeSet::from([NodeId(1), NodeId(2)]);
-    let mut left = majority::Left::default();
+    let mut left = majority::SurvivingNode::default();
     let lagging = lagging
         .after(|storage, dir| left = majority::accept(storage, dir, NOW, &lost, &evidence, &[]).unwrap());
     let longer: Vec<_> = left.groups.iter().filter_map(|group| group.judge(&evidence).longer).collect();

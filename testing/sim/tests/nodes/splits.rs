@@ -1,8 +1,8 @@
 //! Producers, readers, transactions and queues while a split moves their logs.
 
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, Fetched, InTransaction, Isolation, OffsetQuery, PartitionBatch,
-    Protocol, TransactionSession,
+    Broker, BrokerError, ChannelRef, FetchedBatches, Isolation, OffsetQuery, PartitionBatch, Protocol,
+    TransactionContext, TransactionSession,
 };
 use tidelog_consensus::core::ProposeError;
 use tidelog_engine::defects::{Defect, assert_caught};
@@ -14,12 +14,12 @@ use tidelog_state::cluster::BalanceChange;
 use tidelog_state::groups::coordinator_name;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::splits::SplitPlan;
-use tidelog_state::transactions::{EndRule, Joined, TransactionCommand};
+use tidelog_state::transactions::{EndRule, TransactionCommand, TransactionScope};
 use tidelog_wire::batch::{Batch, BatchHeader, ProducerStamp};
 use tidelog_wire::ids::{ProducerEpoch, ProducerId};
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed};
 
-use super::broker::Unlimited;
+use super::broker::UnlimitedBudget;
 use super::*;
 
 const ID: &str = "shop";
@@ -122,7 +122,7 @@ async fn logs_of_one_group(cluster: &Cluster, is_wanted: impl Fn(GroupId) -> boo
 
 fn stamped(ProducerEpoch { id, epoch }: ProducerEpoch, first_sequence: i32) -> Batch {
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(batch.push(TimestampMs(1), None, Some(b"order"), &[]), Ok(Pushed::Taken));
+    assert_eq!(batch.push(TimestampMs(1), None, Some(b"order"), &[]), Ok(PushOutcome::Taken));
     batch.build(Some(ProducerStamp { id, epoch, first_sequence })).unwrap()
 }
 
@@ -131,7 +131,7 @@ fn for_log(log: LogId, records: Bytes) -> PartitionBatch<'static> {
     PartitionBatch::new(ChannelRef::Name("orders"), partition, records)
 }
 
-async fn fetch(broker: &Broker, log: LogId, max_wait_ms: u32) -> Result<Fetched, BrokerError> {
+async fn fetch(broker: &Broker, log: LogId, max_wait_ms: u32) -> Result<FetchedBatches, BrokerError> {
     let request = FetchRequest {
         log,
         offset: Offset(0),
@@ -141,7 +141,7 @@ async fn fetch(broker: &Broker, log: LogId, max_wait_ms: u32) -> Result<Fetched,
         any_replica: false,
         isolation: Isolation::Committed,
     };
-    broker.records().fetch(&request, &mut Unlimited).await
+    broker.records().fetch(&request, &mut UnlimitedBudget).await
 }
 
 /// The last stable offset of a log, and its number of committed batches.
@@ -165,8 +165,9 @@ async fn write(cluster: &Cluster, id: &str, producer: ProducerEpoch, log: LogId,
     let attempt = async || {
         let pipeline = leader(cluster, group_of(cluster, log))?.records().pipeline();
         let batches = vec![for_log(log, stamped(producer, sequence).in_transaction().into_bytes())];
-        let produced =
-            pipeline.produce(Some(InTransaction { id, protocol: Protocol::New }), batches, TIMEOUT).await;
+        let produced = pipeline
+            .produce(Some(TransactionContext { id, protocol: Protocol::New }), batches, TIMEOUT)
+            .await;
         produced.await.remove(0).result.unwrap()
     };
     cluster.retried(attempt).await;
@@ -272,7 +273,7 @@ fn a_coordinator_finishes_its_own_log_that_has_joined_under_its_parent() {
             .unwrap();
         let producer = init(cluster, &id).await;
         let time = cluster.node(0).append_time();
-        let joined = Joined { logs: [(log, parent)].into(), ..Joined::default() };
+        let joined = TransactionScope { logs: [(log, parent)].into(), ..TransactionScope::default() };
         let join = Command::Transactions(TransactionCommand::Join { id: id.clone(), producer, joined, time });
 
         cluster.done(child, join, |outcome| matches!(outcome, Outcome::Transactional { .. })).await;
@@ -411,8 +412,10 @@ async fn take(cluster: &Cluster, log: LogId) -> (u64, Request) {
     };
 
     let attempt = async || {
-        let (taken, _) =
-            leader(cluster, group_of(cluster, log))?.queues().take_native(&request, &mut Unlimited).await?;
+        let (taken, _) = leader(cluster, group_of(cluster, log))?
+            .queues()
+            .take_native(&request, &mut UnlimitedBudget)
+            .await?;
         let first = taken.logs.first().map(|found| (taken.holder, found.acquired[0].first));
         first.ok_or_else(|| BrokerError::NotReady { what: "a job".to_owned() })
     };

@@ -3,7 +3,7 @@
 use tidelog_consensus::core::SnapshotPhase;
 use tidelog_consensus::snapshot::staged_groups;
 use tidelog_engine::defects::{Defect, play};
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence};
 use tidelog_sim::node::DATA;
 
 use super::*;
@@ -26,7 +26,7 @@ impl Cluster {
         self.leave_behind(group, log).await;
 
         let fault = Fault::next(Operation::Rename, Failure::Io).on_path(&format!("staging/{group}/"));
-        self.nodes[2].disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        self.nodes[2].disk.inject(Fault { lasting: Recurrence::Always, ..fault });
         self.links.join();
         self.wait("the fetch begins", |cluster| cluster.has_staged(group)).await;
         group

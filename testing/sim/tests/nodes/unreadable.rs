@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence};
 use tidelog_engine::storage::{Position, read_whole};
 use tidelog_messages::protocol::{Answer, HealthRequest, Request};
 use tidelog_node::runtime::FoundingPlan;
@@ -49,7 +49,7 @@ fn reads_first_record(cluster: &Cluster, node: u64, log: LogId) -> bool {
 
 fn refuse_reads(cluster: &Cluster, node: u64, segment: &std::path::Path) {
     let fault = Fault::next(Operation::Read, Failure::Io).on_path(segment.to_str().unwrap());
-    disk(cluster, node).inject(Fault { lasting: Lasting::Always, ..fault });
+    disk(cluster, node).inject(Fault { lasting: Recurrence::Always, ..fault });
 }
 
 /// Regression: btrfs reported a flipped bit in an old segment as a read error. Two replicas were intact, but only a regular
@@ -123,7 +123,7 @@ fn an_intact_replica_leads_until_the_repair_is_done() {
         let group = cluster.node(0).catalogue().channel("orders").unwrap().groups[0];
         cluster.settle(group).await;
         let cannot_stage = Fault::next(Operation::Write, Failure::Io).on_path("staging/");
-        disk(cluster, REFUSING).inject(Fault { lasting: Lasting::Always, ..cannot_stage });
+        disk(cluster, REFUSING).inject(Fault { lasting: Recurrence::Always, ..cannot_stage });
         disk(cluster, REFUSING).spoil(&segment, 150..151).unwrap();
         assert!(!reads_first_record(cluster, REFUSING, log));
 
@@ -227,7 +227,7 @@ fn a_replica_that_fails_after_each_restart_never_counts_as_in_sync() {
         let (group, log, segment) = log_with_idle_segment(cluster).await;
         cluster.settle(group).await;
         let fault = Fault::next(Operation::Write, Failure::Io).on_path(segment.to_str().unwrap());
-        disk(cluster, 2).inject(Fault { lasting: Lasting::Always, ..fault });
+        disk(cluster, 2).inject(Fault { lasting: Recurrence::Always, ..fault });
         cluster.append(group, log, 6).await;
         let is_halted = |cluster: &Cluster| cluster.node(2).status(group).map(|one| one.halted.is_some());
         cluster.wait("the replica halts", |cluster| is_halted(cluster) == Some(true)).await;

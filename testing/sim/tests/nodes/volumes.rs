@@ -1,7 +1,7 @@
 //! Volumes that are missing at a boot, that return after the cluster has retired them, or that are full.
 
 use tidelog_consensus::core::SnapshotPhase;
-use tidelog_node::runtime::{FoundingPlan, GivenUp};
+use tidelog_node::runtime::{DiscardedState, FoundingPlan};
 use tidelog_state::cluster::Replication;
 
 use super::*;
@@ -205,7 +205,7 @@ fn the_node_of_an_only_replica_waits_until_its_volume_returns_or_the_channel_is_
         let only = orders.voters[0];
         let volume = cluster.reboot_empty(only).await;
         cluster.expect_waiting(only, &orders).await;
-        cluster.reboot(only, SimDisk::new(7), Start::Rejoin { given_up: GivenUp::Promises }).await;
+        cluster.reboot(only, SimDisk::new(7), Start::Rejoin { given_up: DiscardedState::Promises }).await;
         cluster.expect_waiting(only, &orders).await;
         cluster.reboot(only, volume, cluster.usual_start()).await;
         cluster.expect_intact(&orders).await;
@@ -262,7 +262,7 @@ fn retired_directories_acknowledge_nothing_and_keep_their_records() {
 
         cluster.kill(pair[0]);
         let place = usize::try_from(pair[0]).unwrap();
-        cluster.nodes[place].start = Start::Rejoin { given_up: GivenUp::Everything };
+        cluster.nodes[place].start = Start::Rejoin { given_up: DiscardedState::Everything };
         cluster.start(pair[0]).await;
         assert!(!cluster.node(pair[0]).is_retired());
         let files = format!("{:?}", cluster.nodes[place].disk.files());

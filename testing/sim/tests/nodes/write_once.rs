@@ -2,7 +2,7 @@
 
 use tidelog_consensus::raft_log::RaftLog;
 use tidelog_engine::defects::{Defect, play};
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, Recurrence};
 use tidelog_engine::storage::{Position, read_whole};
 use tidelog_wire::ids::ReplicaId;
 use tidelog_wire::lengths::wide;
@@ -23,7 +23,7 @@ pub(crate) fn cluster(seed: u64) -> Cluster {
 }
 
 /// The only log of a test. Its acknowledged records have the values below `end`.
-pub(crate) struct Written {
+pub(crate) struct WrittenLog {
     pub(crate) group: GroupId,
     pub(crate) log: LogId,
     pub(crate) end: u64,
@@ -31,9 +31,9 @@ pub(crate) struct Written {
 
 impl Cluster {
     /// Appends until each node has written a batch once. Then node 1 leads the data group.
-    pub(crate) async fn begin_writing_once(&mut self) -> Written {
+    pub(crate) async fn begin_writing_once(&mut self) -> WrittenLog {
         let (group, log) = self.begin().await;
-        let mut written = Written { group, log, end: 3 };
+        let mut written = WrittenLog { group, log, end: 3 };
         while self.written_once().contains(&0) {
             assert!(written.end < 100, "a node writes nothing once: {:?}", self.written_once());
             self.append_next(&mut written).await;
@@ -43,7 +43,7 @@ impl Cluster {
         written
     }
 
-    pub(crate) async fn append_next(&self, written: &mut Written) {
+    pub(crate) async fn append_next(&self, written: &mut WrittenLog) {
         self.append(written.group, written.log, written.end).await;
         written.end += 1;
     }
@@ -56,7 +56,7 @@ impl Cluster {
     }
 
     /// Appends five batches, which each node writes once. The nodes in `hung` take no more checkpoints.
-    async fn append_above_checkpoints(&self, written: &mut Written, hung: &[usize]) {
+    async fn append_above_checkpoints(&self, written: &mut WrittenLog, hung: &[usize]) {
         self.hang_checkpoints(hung);
         let before = self.written_once();
         for _ in 0..5 {
@@ -108,7 +108,7 @@ impl Cluster {
         self.nodes.iter().all(|node| of_logs(node) == of_logs(&self.nodes[0]))
     }
 
-    pub(crate) async fn wait_for_values(&self, written: &Written) {
+    pub(crate) async fn wait_for_values(&self, written: &WrittenLog) {
         let expected = Some((0..written.end).collect::<Vec<_>>());
         self.wait("each node has exactly the acknowledged records", |cluster| {
             cluster.handles().iter().all(|node| values(node, written.log) == expected)
@@ -252,7 +252,7 @@ fn all_replicas_run_after_a_power_cut_between_a_deletion_and_the_next_checkpoint
     cluster(1).play(async |cluster| {
         let mut written = cluster.begin_writing_once().await;
         cluster.append_above_checkpoints(&mut written, &[0, 1, 2]).await;
-        let Written { group, log, .. } = written;
+        let WrittenLog { group, log, .. } = written;
         let delete = Command::Meta(MetaCommand::DeleteChannels(vec![log.generation]));
         cluster.done(GroupId::META, delete, |outcome| !matches!(outcome, Outcome::Refused(_))).await;
 
@@ -273,7 +273,7 @@ fn a_group_with_one_voter_writes_nothing_once() {
         cluster.nodes[0].start = Start::Bootstrap { voters: vec![NodeId(0)] };
         cluster.start(0).await;
         let (group, log) = cluster.create_channel().await;
-        let mut written = Written { group, log, end: 0 };
+        let mut written = WrittenLog { group, log, end: 0 };
         cluster.append_next(&mut written).await;
 
         let is_able = |cluster: &Cluster| {
@@ -328,7 +328,7 @@ fn a_start_with_a_full_disk_opens_a_log_unless_that_cuts_frames_of_the_raft_log(
             let before = segments(cluster);
             // The first write only repeats what the file has.
             let full = Fault::next(Operation::Write, Failure::NoSpace).on_path("sim.log");
-            cluster.nodes[0].disk.inject(Fault { after: 1, lasting: Lasting::Always, ..full });
+            cluster.nodes[0].disk.inject(Fault { after: 1, lasting: Recurrence::Always, ..full });
             cluster.start(0).await;
 
             cluster.wait("the replica is shown", |cluster| cluster.node(0).status(group).is_some()).await;

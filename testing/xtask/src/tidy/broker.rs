@@ -14,8 +14,7 @@ use crate::tree::Tree;
 
 const SOURCE: &str = "broker/core/src/";
 /// The modules below `lib.rs`, from the lowest to the highest.
-const ORDER: [&str; 20] = [
-    "mutex",
+const ORDER: [&str; 19] = [
     "effects",
     "error",
     "limits",

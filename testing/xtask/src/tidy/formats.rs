@@ -340,7 +340,8 @@ fn limits(tree: &Tree, path: &str, text: &str, line: usize, report: &mut Report)
 
 /// Checks that recovery's table has each row that a page mentions, such as: row `broken_above`.
 fn recovery_rows(tree: &Tree, path: &str, text: &str, report: &mut Report) {
-    let table = tree.text(RECOVERY).unwrap_or_default();
+    // rustfmt breaks a long row into several lines.
+    let table: String = tree.text(RECOVERY).unwrap_or_default().split_whitespace().collect();
     for (line, content) in numbered(text) {
         for name in content.split("row `").skip(1).filter_map(|rest| rest.split('`').next()) {
             if !table.contains(&format!("row(\"{name}\",")) {

@@ -49,12 +49,40 @@ fn a_valid_tree_has_no_findings() {
 }
 
 #[test]
-fn a_file_of_801_lines_is_too_long_and_one_of_800_is_not() {
+fn a_file_of_1001_lines_is_too_long_and_one_of_1000_is_not() {
     let lines = |count: usize| format!("const A: &str = \"E0102 \";\n{}", "//\n".repeat(count - 1));
-    assert_eq!(with("engine/log/src/segment.rs", &lines(800)), Vec::<String>::new());
+    assert_eq!(with("engine/log/src/segment.rs", &lines(1_000)), Vec::<String>::new());
     assert_only(
-        &with("engine/log/src/segment.rs", &lines(801)),
-        "engine/log/src/segment.rs: length: 801 lines",
+        &with("engine/log/src/segment.rs", &lines(1_001)),
+        "engine/log/src/segment.rs: length: 1001 lines",
+    );
+}
+
+#[test]
+fn a_let_binds_one_value() {
+    let of = |body: &str| with("engine/log/src/recovery/table.rs", &format!("fn f() {{\n{body}\n}}\n"));
+    for packed in [
+        "    let (a, b) = (f(1), g(2));",
+        "    let (a, mut b): (u8, u8) =\n        (1, 2);\n    a + b",
+        "    let (a, b) = (\n        1,\n        2,\n    );",
+        "    let [a, b] = [1, 2];",
+        "    let (a, b) = Default::default();",
+    ] {
+        assert_only(&of(packed), "table.rs:2: lets: a `let` binds several values");
+    }
+
+    for plain in [
+        "    let (a, b) = pair();",
+        "    let pair = (a, b);",
+        "    let (a, b) = (0..2).unzip();",
+        "    let (Some(a), Some(b)) = (a, b) else { return };",
+        "    if a {\n        b();\n    }\n\n    let c = 1;",
+    ] {
+        assert_eq!(of(plain), Vec::<String>::new(), "{plain}");
+    }
+    assert_only(
+        &of("    if a {\n        b();\n    }\n    let c = 1;"),
+        "table.rs:5: lets: a `let` begins a new step",
     );
 }
 

@@ -14,7 +14,7 @@ use crate::output::{Output, row, table};
 /// The commands for permissions.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Permission {
-    /// Allows a client operations, in addition to what it may do already; with `--deny`, denies them.
+    /// Allows a client further operations on a resource. With `--deny`, forbids these operations instead.
     Add(Rule),
     /// Lists all permissions.
     List,
@@ -29,11 +29,11 @@ pub(crate) struct Rule {
     /// stands for all users.
     principal: Principal,
     /// A list such as `read,write`, or `all`. Operations: read, write, create, delete, alter, describe,
-    /// alter-configs, describe-configs. The first two include `describe`.
+    /// alter-configs, describe-configs. `read` and `write` include `describe`.
     #[arg(value_parser = Operation::parse_list)]
     operations: Operations,
     /// `channel:NAME`, `group:NAME` (a consumer group), `transaction:NAME` (a transactional id) or
-    /// `cluster`. A `*` at the end of a name stands for any rest.
+    /// `cluster`. A name that ends with `*` matches all names with that prefix.
     resource: Resource,
     /// The rule denies exactly these operations, whatever other rules allow. `access.admins` are exempt.
     #[arg(long)]

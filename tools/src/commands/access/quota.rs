@@ -14,11 +14,11 @@ use crate::values::size;
 pub(crate) enum Quota {
     /// Lists all quotas.
     List,
-    /// Sets one rate or both. A rate that you do not name stays.
+    /// Sets the limit for writing, for reading, or both. A limit that you do not give stays as it is.
     #[command(group(ArgGroup::new("rates").args(["produce", "consume"]).required(true).multiple(true)))]
     Set {
         #[command(flatten)]
-        whose: Whose,
+        whose: EntityFlags,
         /// Bytes per second that each node accepts, such as 65536 or 10MiB.
         #[arg(long, value_name = "BYTES", value_parser = size)]
         produce: Option<u64>,
@@ -29,7 +29,7 @@ pub(crate) enum Quota {
     /// Removes a quota, or one of its rates.
     Remove {
         #[command(flatten)]
-        whose: Whose,
+        whose: EntityFlags,
         /// Removes only the rate for writing.
         #[arg(long, conflicts_with = "consume")]
         produce: bool,
@@ -42,7 +42,7 @@ pub(crate) enum Quota {
 /// The entity of a quota on the command line.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
-pub(crate) struct Whose {
+pub(crate) struct EntityFlags {
     /// The name of a user or of a certificate. `ANONYMOUS` is for clients that do not log in, and `*` is the default
     /// for each user.
     #[arg(long, value_name = "NAME")]
@@ -52,7 +52,7 @@ pub(crate) struct Whose {
     client_id: Option<String>,
 }
 
-impl Whose {
+impl EntityFlags {
     fn entity(&self) -> Entity {
         Entity::of_texts(self.user.as_deref(), self.client_id.as_deref())
     }

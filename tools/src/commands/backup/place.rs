@@ -22,11 +22,12 @@ const CHANNELS_SHOWN: usize = 5;
 /// The flags that name an archive.
 #[derive(Debug, Args)]
 pub(crate) struct ArchiveFlags {
-    /// The store: the `archive.url` of the nodes that wrote it. Credentials come from the environment, as
-    /// for the nodes. Default: the archive of the running cluster.
+    /// The object store with the archive: the `archive.url` of the nodes that wrote it. Credentials come from
+    /// the environment, as for the nodes. Default: the archive of the running cluster.
     #[arg(long, value_name = "URL")]
     from: Option<String>,
-    /// Name of the cluster in the store. Required if it has several others; the error lists them.
+    /// Name of the cluster in the store. Required if the store has the archives of several other clusters;
+    /// the error then lists their names.
     #[arg(long, value_name = "NAME")]
     cluster: Option<ArchiveId>,
 }

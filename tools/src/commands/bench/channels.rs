@@ -36,7 +36,7 @@ pub(crate) struct Channels {
     /// Number of nodes.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
     nodes: u64,
-    /// Number of data groups, which share the channels. Default: as in `tidelog up`.
+    /// Number of raft groups over which the channels are spread. Default: as in `tidelog up`.
     #[arg(long, value_name = "G", value_parser = clap::value_parser!(u64).range(1..=1000))]
     groups: Option<u64>,
     /// Seconds during which the CPU time is measured.

@@ -5,7 +5,7 @@
 //!    others load the cluster.
 //! 2. Each round kills the leader of the measured channel with SIGKILL. The round ends with the
 //!    next acknowledged write. Then the node starts again, and the next round starts when all
-//!    replicas of all groups have caught up.
+//!    replicas of all raft groups have caught up.
 //! 3. Transfers: it measures three windows of the same length, so that their slowest writes can be
 //!    compared: one without a change, one with a `transfer-leader`, one with a graceful stop of the
 //!    leader.
@@ -33,10 +33,10 @@ use super::ClusterFlags;
 use crate::commands::demo::{TIMEOUT, on_own_cluster, timing, wait_for};
 use crate::commands::status::leader_of;
 use crate::error::{CliError, Result};
-use crate::local::{Ending, Layout, Shape};
+use crate::local::{Layout, Shape, StopMethod};
 use crate::online::{self, Timeouts, ask};
 use crate::output::Output;
-use report::{Checked, Measured};
+use report::{CheckedReport, Measurements};
 use writer::{Writers, Writes};
 
 const NODES: u64 = 3;
@@ -73,10 +73,10 @@ pub(crate) struct Failover {
 pub(crate) async fn run(failover: Failover, output: &Output) -> Result<()> {
     let dir = failover.cluster.folder()?;
     let keep = failover.cluster.keep;
-    on_own_cluster(&dir, keep, output, measure(&dir, failover), Some(Checked::verdict)).await
+    on_own_cluster(&dir, keep, output, measure(&dir, failover), Some(CheckedReport::verdict)).await
 }
 
-async fn measure(dir: &Path, failover: Failover) -> Result<Checked> {
+async fn measure(dir: &Path, failover: Failover) -> Result<CheckedReport> {
     let shape = Shape { nodes: Some(NODES), ..Shape::default() };
     let layout = failover.cluster.start(dir, shape).await?;
     let client = online::connect(Some(&layout.profile()), Timeouts::Work)?;
@@ -99,7 +99,7 @@ async fn measure(dir: &Path, failover: Failover) -> Result<Checked> {
     let group = group.ok_or(CliError::NoLeader { seconds: 0 })?;
     let rounds = Rounds { layout, flags: failover.cluster, client, look, group, writer };
     let result = rounds.run(failover.rounds, failover.transfers).await?;
-    Ok(Checked::new(&result, writers.finish(&rounds.client).await?, failover.load))
+    Ok(CheckedReport::new(&result, writers.finish(&rounds.client).await?, failover.load))
 }
 
 /// The cluster and the measured writer.
@@ -113,10 +113,10 @@ struct Rounds {
 }
 
 impl Rounds {
-    async fn run(&self, kills: u32, transfers: u32) -> Result<Measured> {
+    async fn run(&self, kills: u32, transfers: u32) -> Result<Measurements> {
         let started = Instant::now();
         let bar = ProgressBar::new(u64::from(kills + 2 * transfers)).with_message("rounds");
-        let mut measured = Measured::default();
+        let mut measured = Measurements::default();
         for _ in 0..kills {
             self.settled().await?;
             measured.failovers.push(self.kill().await?);
@@ -129,7 +129,7 @@ impl Rounds {
             measured.transfer.push(self.watched(async |leader| self.transfer(leader).await).await?);
             bar.inc(1);
             self.settled().await?;
-            let stopped = self.watched(async |leader| self.end(leader, Ending::Graceful).await);
+            let stopped = self.watched(async |leader| self.end(leader, StopMethod::Graceful).await);
             measured.stop.push(stopped.await?);
             self.revive().await?;
             bar.inc(1);
@@ -147,7 +147,7 @@ impl Rounds {
         self.writer.acknowledged(WRITES_AFTER, TIMEOUT).await?;
 
         let killed = Instant::now();
-        self.end(leader, Ending::Kill).await?;
+        self.end(leader, StopMethod::Kill).await?;
         self.writer.acknowledged(WRITES_AFTER, TIMEOUT).await?;
 
         let writes = self.writer.between(from, Instant::now());
@@ -174,7 +174,7 @@ impl Rounds {
         Ok(self.client.admin().transfer_leader(self.group, to).await?)
     }
 
-    async fn end(&self, node: NodeId, ending: Ending) -> Result<()> {
+    async fn end(&self, node: NodeId, ending: StopMethod) -> Result<()> {
         let process = self.layout.process(node.get());
         process.signal(ending)?;
         process.end(TIMEOUT.as_secs()).await

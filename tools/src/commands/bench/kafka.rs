@@ -14,6 +14,7 @@ mod chart;
 mod consumer;
 mod fault;
 mod figures;
+mod idle;
 mod paced;
 mod producer;
 mod report;
@@ -37,7 +38,7 @@ use crate::local::{JAVA_TIMEOUTS, PARTITIONER, TIMEOUTS};
 use crate::output::{Output, warn};
 use crate::progress::{self, interrupted_or};
 pub(crate) use arguments::Kafka;
-use report::Measured;
+use report::Measurements;
 use round::Round;
 use topic::{Cluster, Topic};
 
@@ -79,7 +80,7 @@ async fn compare(asked: &Kafka, output: &Output) -> Result<()> {
         return done;
     }
 
-    let measured = Measured::new(asked, &rounds);
+    let measured = Measurements::new(asked, &rounds);
     output.print(&measured);
     let draw = |path| picture::write(path, "kafka", chart::svg(&measured.title, &measured.loads));
     let drawn = asked.svg.as_deref().map_or(Ok(()), draw);

@@ -29,7 +29,7 @@ use crate::online::{self, Timeouts};
 use crate::output::{Output, warn};
 use crate::progress::interrupted_or;
 pub(crate) use arguments::Latency;
-use report::Measured;
+use report::Measurements;
 
 /// Measures the cluster of `profile`, or else a new one. Fails if a record is missing.
 pub(crate) async fn run(asked: Latency, profile: Option<&Path>, output: &Output) -> Result<()> {
@@ -59,7 +59,7 @@ async fn on_new(asked: &Latency, channel: NewChannel, output: &Output) -> Result
         drawn = draw(asked, &measured);
         Ok(measured)
     };
-    let done = on_own_cluster(&dir, keep, output, Box::pin(measuring), Some(Measured::verdict)).await;
+    let done = on_own_cluster(&dir, keep, output, Box::pin(measuring), Some(Measurements::verdict)).await;
     done.and(drawn)
 }
 
@@ -83,17 +83,17 @@ async fn on_named(asked: &Latency, channel: NewChannel, profile: &Path, output: 
     done
 }
 
-async fn measure(asked: &Latency, client: &Client, profile: &Path, channel: &str) -> Result<Measured> {
+async fn measure(asked: &Latency, client: &Client, profile: &Path, channel: &str) -> Result<Measurements> {
     let info = client.channel(channel).await?;
     let replicas = info.partitions.first().map_or(0, |partition| partition.replicas.len());
     // The consumers have their own connections, as another program would.
     let reader = online::connect(Some(profile), Timeouts::Work)?;
     let run = Box::pin(traffic::run(asked, client, &reader, channel)).await?;
-    Ok(Measured::new(asked, replicas, run))
+    Ok(Measurements::new(asked, replicas, run))
 }
 
 /// Writes the picture, if --svg asks for it.
-fn draw(asked: &Latency, measured: &Measured) -> Result<()> {
+fn draw(asked: &Latency, measured: &Measurements) -> Result<()> {
     let Some(path) = &asked.svg else { return Ok(()) };
     picture::write(path, "latency", plot::svg(&measured.title, &measured.run))
 }

@@ -23,10 +23,13 @@ const DARK: [(RGBColor, &str); 5] =
     [(PAPER, "#14181d"), (INK, "#e4e8ec"), (GRID, "#363d45"), (PRIMARY, "#5cb0ff"), (SECONDARY, "#ffa24d")];
 
 pub(super) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
-pub(super) type Drawn<T> = Result<T, DrawingAreaErrorKind<io::Error>>;
+pub(super) type DrawResult<T> = Result<T, DrawingAreaErrorKind<io::Error>>;
 
 /// A whole document with the content that `draw` adds.
-pub(super) fn document(size: (u32, u32), draw: impl FnOnce(&Area<'_>) -> Drawn<()>) -> Drawn<String> {
+pub(super) fn document(
+    size: (u32, u32),
+    draw: impl FnOnce(&Area<'_>) -> DrawResult<()>,
+) -> DrawResult<String> {
     let mut svg = String::new();
     {
         let area = SVGBackend::with_string(&mut svg, size).into_drawing_area();
@@ -55,7 +58,7 @@ pub(super) fn check(path: &Path, bench: &str) -> Result<()> {
 }
 
 /// Writes a picture of `bench`.
-pub(super) fn write(path: &Path, bench: &str, svg: Drawn<String>) -> Result<()> {
+pub(super) fn write(path: &Path, bench: &str, svg: DrawResult<String>) -> Result<()> {
     let svg = svg.map_err(|error| io::Error::other(error.to_string()));
     files::write(path, &format!("{}{}", first_line(bench), svg.map_err(files::failed(path, "draw it"))?))
 }

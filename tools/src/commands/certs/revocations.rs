@@ -31,7 +31,8 @@ pub(crate) struct Revoke {
     /// A few words for the list of revoked certificates and for the event.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Revokes it even if a group loses its majority, or if this command uses it.
+    /// Revokes the certificate even if a raft group then loses its majority, or if this command itself uses
+    /// the certificate.
     #[arg(long)]
     force: bool,
 }

@@ -143,7 +143,7 @@ pub(crate) async fn settled_offsets(
 }
 
 #[derive(Serialize)]
-struct Purged {
+struct PurgeReport {
     name: String,
     generation: Generation,
     /// Offsets, of all partitions.
@@ -163,7 +163,7 @@ struct PurgedPartition {
     kept: u64,
 }
 
-impl Answer for Purged {
+impl Answer for PurgeReport {
     fn text(&self) -> String {
         let Self { name, generation, deleted, partitions, warning, .. } = self;
         let count = partitions.len();
@@ -216,7 +216,7 @@ pub(super) async fn purge(client: &Client, target: &Target, output: &Output) -> 
     let failure = error.as_ref().map(|error| Failure::new(error, error.outcome()));
     let deleted = planned.saturating_sub(kept);
     let warning = backup_warning(client).await;
-    output.print(&Purged { name: name.clone(), generation, deleted, partitions, warning, failure });
+    output.print(&PurgeReport { name: name.clone(), generation, deleted, partitions, warning, failure });
     error.map_or(Ok(()), Err)
 }
 

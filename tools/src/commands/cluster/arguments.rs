@@ -29,10 +29,10 @@ pub(crate) enum Cluster {
     /// Run it as root. It never replaces a configuration, and refuses if the machine has data of
     /// another node or cluster.
     Install(Install),
-    /// Shows the nodes, the members of each group, and changes in progress.
+    /// Shows the nodes, the members of each raft group, and changes in progress.
     ///
-    /// A group is a set of replicas that agree by Raft; it replicates the logs of some partitions.
-    /// If no change is in progress, the next step of a procedure is safe.
+    /// A raft group is a set of replicas that agree by Raft; it replicates the logs of some partitions. If no
+    /// change is in progress, the next step of a procedure is safe.
     Status,
     /// Shows the name of the cluster, or changes it.
     ///
@@ -61,9 +61,9 @@ pub(crate) enum Cluster {
     /// Moves all replicas off a node and removes it from the cluster.
     ///
     /// With --dir it also stops the node's process. The command refuses an unsafe removal with a
-    /// reason: too few nodes would remain, or a group would lose its majority. You can interrupt
-    /// the command and repeat it, or cancel the removal with --cancel while the node still has
-    /// replicas. The data directory remains on disk, but the cluster never accepts it again.
+    /// reason: too few nodes would remain, or a raft group would lose its majority. You can interrupt the
+    /// command and repeat it, or cancel the removal with --cancel while the node still has replicas. The data
+    /// directory remains on disk, but the cluster never accepts it again.
     RemoveNode(RemoveNode),
     /// Replaces the data directory of a node by an empty one and copies the data from the other
     /// nodes.
@@ -75,23 +75,23 @@ pub(crate) enum Cluster {
     /// Lists, adds and removes the zones that nodes may be in.
     #[command(subcommand)]
     Zone(Zone),
-    /// Transfers leadership of one group, or of all groups that a node leads.
+    /// Transfers leadership of one raft group, or of all raft groups that a node leads.
     TransferLeader(TransferLeader),
     /// Keeps leaders off a node, for example during maintenance. The node keeps its replicas.
     ///
-    /// The command waits until other nodes lead, and names the groups that have no other voter. A
-    /// drain lasts until --undo, also across restarts. To move the data away, use `remove-node`.
+    /// The command waits until other nodes lead, and names the raft groups that have no other voter. A drain
+    /// lasts until --undo, also across restarts. To move the data away, use `remove-node`.
     Drain(Drain),
     /// Shows the load of each node and the planned moves. Can wait for them, pause them or limit them.
     ///
     /// The cluster balances by itself. The settings hold for all nodes, also across restarts. See
     /// docs/operations/rebalance.md.
     Rebalance(Rebalance),
-    /// Confirms that the clocks of the nodes are right, so that removal by age continues.
+    /// Confirms that the clocks of the nodes are right, so that retention by age continues.
     ///
     /// Run it if `tidelog health` says that the time is in doubt. The nodes refuse it if their
-    /// clocks differ from that of this machine by more than a minute. No record becomes older by
-    /// it, but delayed records become due by the confirmed time.
+    /// clocks differ from that of this machine by more than a minute. The confirmation does not increase the
+    /// age of any record. But delayed records become due according to the confirmed time.
     ConfirmTime,
     /// Compares the replicas of every log. Exits with 1 if replicas differ.
     ///
@@ -106,9 +106,9 @@ pub(crate) enum Cluster {
     /// log.
     ///
     /// The remaining node continues alone with all records that it has. Name each node whose disk
-    /// is lost with --lost-node. The command shows where the log of each group ends and whether it
-    /// is complete. It changes something only with --accept-loss, and asks you to confirm. If the
-    /// raft log of a single node cannot be read, the node continues from its checkpoints.
+    /// is lost with --lost-node. The command shows where the log of each raft group ends and whether it is
+    /// complete. It changes something only with --accept-loss, and asks you to confirm. If the raft log of a
+    /// single node cannot be read, the node continues from its checkpoints.
     ///
     /// Stop the node first. See docs/operations/lost-quorum.md.
     Recover(Recover),
@@ -136,7 +136,7 @@ pub(crate) struct AddNode {
     #[arg(long, value_name = "P", requires = "node_dir", value_parser = clap::value_parser!(u16).range(1..=65_300))]
     pub(crate) base_port: Option<u16>,
     #[command(flatten)]
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: WaitFlags,
     #[command(flatten)]
     pub(crate) server: Server,
 }
@@ -157,7 +157,7 @@ pub(crate) struct RemoveNode {
     #[arg(long, conflicts_with = "cancel")]
     pub(crate) force: bool,
     #[command(flatten)]
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: WaitFlags,
 }
 
 #[derive(Debug, Args)]
@@ -173,7 +173,7 @@ pub(crate) struct ReplaceNode {
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub(crate) dir: PathBuf,
     #[command(flatten)]
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: WaitFlags,
     #[command(flatten)]
     pub(crate) server: Server,
 }
@@ -203,7 +203,7 @@ pub(crate) struct Drain {
     #[arg(long)]
     pub(crate) undo: bool,
     #[command(flatten)]
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: WaitFlags,
 }
 
 #[derive(Debug, Args)]
@@ -221,22 +221,23 @@ pub(crate) struct Rebalance {
     /// Resumes balancing.
     #[arg(long)]
     pub(crate) resume: bool,
-    /// Limits the bytes per second that each node sends for copies, also for running ones: a number, or with
-    /// KiB, MiB or GiB, or `none` for no limit.
+    /// Limits the bytes per second that each node sends to copy replicas, also for copies in progress: a
+    /// number, or with KiB, MiB or GiB, or `none` for no limit.
     #[arg(long, value_name = "B", value_parser = size_limit)]
     pub(crate) bandwidth: Option<i64>,
-    /// Rebuilds the replicas of a node on the others once it has been down so long: 90s, 15m, 6h, or
-    /// `none` for never.
+    /// Rebuilds the replicas of a node on the other nodes once the node has been down for this long: 90s,
+    /// 15m, 6h, or `none` for never.
     #[arg(long, value_name = "AGE", value_parser = age)]
     pub(crate) rebuild_after: Option<i64>,
     #[command(flatten)]
-    pub(crate) waiting: Waiting,
+    pub(crate) waiting: WaitFlags,
 }
 
 /// How long to wait for a change.
 #[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct Waiting {
-    /// Longest time to wait for the change. The cluster continues with it afterwards.
+pub(crate) struct WaitFlags {
+    /// How many seconds to wait for the change. After that, the cluster continues the change in the
+    /// background.
     #[arg(long, value_name = "SECONDS", default_value_t = 3600, value_parser = clap::value_parser!(u64).range(1..=604_800))]
     pub(crate) change_seconds: u64,
 }
@@ -244,13 +245,13 @@ pub(crate) struct Waiting {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("what").required(true).args(["group", "node"]))]
 pub(crate) struct TransferLeader {
-    /// The group whose leadership is transferred.
+    /// The raft group whose leadership is transferred.
     #[arg(long, value_name = "G", requires = "to")]
     pub(crate) group: Option<u64>,
-    /// Transfers all groups that this node leads.
+    /// Transfers all raft groups that this node leads.
     #[arg(long, value_name = "N")]
     pub(crate) node: Option<u64>,
-    /// The new leader. Default with --node: for each group the member with the longest log.
+    /// The new leader. Default with --node: for each raft group the member with the longest log.
     #[arg(long, value_name = "N")]
     pub(crate) to: Option<u64>,
 }

@@ -28,31 +28,35 @@ use tidelog_wire::ids::{LogId, NodeId, Offset};
 use super::arguments::Compare;
 use crate::commands::status::{CHAIN_LIMITS, ask_all};
 use crate::error::{CliError, Result};
+use crate::log_names::{in_channel, on_disk};
 use crate::online::{self, Answers, Timeouts};
 use crate::output::{Answer, Output};
 use crate::progress;
-use bytes::{Bytes, Missing, Replica};
+use bytes::{Bytes, MissingReplica, Replica};
 
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Compared {
+pub(crate) struct ComparisonReport {
     /// Number of logs whose replicas are all equal.
     equal: usize,
     /// Logs with different histories.
     differ: Vec<Difference>,
     /// Replicas that could not be compared, with the reason.
-    missing: Vec<Missing>,
+    missing: Vec<MissingReplica>,
     /// Replicas that end before another replica of their log.
-    behind: Vec<Behind>,
+    behind: Vec<ReplicaLag>,
     /// The result of `--deep`.
     verified: Option<Bytes>,
     /// The command that verifies the bytes, if this one did not.
     #[serde(skip)]
     reads_bytes: &'static str,
+    /// Whether directories were compared. Their logs have generations in the place of channel names.
+    #[serde(skip)]
+    is_offline: bool,
 }
 
 /// Offsets that a replica lacks, and another one has.
 #[derive(Debug, Serialize)]
-struct Behind {
+struct ReplicaLag {
     log: String,
     node: NodeId,
     start: Offset,
@@ -69,17 +73,17 @@ struct Difference {
     sides: Vec<(String, String)>,
 }
 
-impl Answer for Compared {
+impl Answer for ComparisonReport {
     fn text(&self) -> String {
         let mut lines = Vec::new();
         for difference in &self.differ {
             let at = difference.offset.map_or_else(|| "the first record".to_owned(), |at| at.to_string());
-            lines.push(format!("log {}: DIFFERS at {at}", difference.log));
+            lines.push(format!("{}: DIFFERS at {at}", self.describe(&difference.log)));
             lines.extend(difference.sides.iter().map(|(side, what)| format!("  {side}: {what}")));
         }
 
-        for missing in &self.missing {
-            lines.push(format!("log {}: not compared on {}: {}", missing.log, missing.side, missing.why));
+        for MissingReplica { log, side, why } in &self.missing {
+            lines.push(format!("{}: not compared on {side}: {why}", self.describe(log)));
         }
 
         lines.extend(self.behind_line());
@@ -101,28 +105,34 @@ impl Answer for Compared {
     }
 }
 
-impl Compared {
+impl ComparisonReport {
     /// Number of replicas that could not be compared.
     pub(crate) const fn not_compared(&self) -> usize {
         self.missing.len()
+    }
+
+    /// The words for the `log` field of an item of this report.
+    fn describe(&self, log: &str) -> String {
+        if self.is_offline { on_disk(log) } else { in_channel(log) }
     }
 
     /// Notes the replicas of a log that do not reach the largest of these `ends`.
     fn note_behind(&mut self, name: &str, ends: &[(NodeId, Offset)]) {
         let end = ends.iter().map(|(_, end)| *end).max().unwrap_or_default();
         for &(node, start) in ends.iter().filter(|(_, own)| *own < end) {
-            self.behind.push(Behind { log: name.to_owned(), node, start, end });
+            self.behind.push(ReplicaLag { log: name.to_owned(), node, start, end });
         }
     }
 
     /// Counts the replicas that are behind, and names the one that lacks most.
     fn behind_line(&self) -> Option<String> {
-        let Behind { log, node, start, end } =
+        let ReplicaLag { log, node, start, end } =
             self.behind.iter().max_by_key(|one| one.end.get() - one.start.get())?;
         Some(format!(
             "replicas that are behind: {}; their logs were compared only up to the shortest replica; node {node} lacks \
-             most: offsets {start}..{end} of log {log}",
-            self.behind.len()
+             most: offsets {start}..{end} of {}",
+            self.behind.len(),
+            self.describe(log)
         ))
     }
 
@@ -131,7 +141,7 @@ impl Compared {
         let line = |Difference { log, offset, sides }: &Difference| {
             let sides: Vec<String> =
                 sides.iter().map(|(side, chain)| format!("{side} has {chain}")).collect();
-            format!("{log} at offset {}: {}", offset.unwrap_or(0), sides.join(", "))
+            format!("{} at offset {}: {}", self.describe(log), offset.unwrap_or(0), sides.join(", "))
         };
         self.differ.iter().map(line).collect()
     }
@@ -141,7 +151,7 @@ impl Compared {
         output.print(&self);
         let damaged = self.verified.as_ref().map_or(&[][..], |bytes| &bytes.damaged);
         if let (true, Some(first)) = (self.differ.is_empty(), damaged.first()) {
-            let log = first.log.clone();
+            let log = self.describe(&first.log);
             let node = first.node;
             return Err(CliError::DamagedReplicas { ranges: damaged.len(), log, node });
         }
@@ -149,9 +159,9 @@ impl Compared {
         let compacted = self.verified.as_ref().map_or(0, |bytes| bytes.differ.len());
         match (self.differ.len().saturating_add(compacted), self.missing.first()) {
             (0, None) => Ok(()),
-            (0, Some(Missing { log, side, why })) => Err(CliError::ReplicasNotCompared {
+            (0, Some(MissingReplica { log, side, why })) => Err(CliError::ReplicasNotCompared {
                 replicas: self.missing.len(),
-                log: log.clone(),
+                log: self.describe(log),
                 side: side.clone(),
                 why: why.clone(),
             }),
@@ -183,13 +193,13 @@ pub(crate) async fn online(compare: &Compare, profile: Option<&Path>, output: &O
 }
 
 /// Compares the chains of all logs, and prints nothing.
-pub(crate) async fn by_chains(client: &Client) -> Result<Compared> {
+pub(crate) async fn by_chains(client: &Client) -> Result<ComparisonReport> {
     let metadata = client.metadata(None).await?;
     Ok(chains_of(client, &metadata.channels, &ask_all(client, &metadata).await).await)
 }
 
-async fn chains_of(client: &Client, channels: &[ChannelInfo], nodes: &Answers) -> Compared {
-    let mut compared = Compared { reads_bytes: "`--deep`", ..Compared::default() };
+async fn chains_of(client: &Client, channels: &[ChannelInfo], nodes: &Answers) -> ComparisonReport {
+    let mut compared = ComparisonReport { reads_bytes: "`--deep`", ..ComparisonReport::default() };
     let mut names = Vec::new();
     let mut logs = Vec::new();
     for (channel, partition) in partitions(channels) {
@@ -238,7 +248,7 @@ fn ends(
     name: &str,
     partition: &PartitionInfo,
     nodes: &Answers,
-    missing: &mut Vec<Missing>,
+    missing: &mut Vec<MissingReplica>,
 ) -> Vec<(NodeId, Offset)> {
     let mut ends = Vec::new();
     let has_log = |status: &NodeStatus| status.logs.iter().any(|info| info.log == partition.log);
@@ -246,7 +256,7 @@ fn ends(
     let sides: BTreeSet<NodeId> = partition.replicas.iter().chain(holders).copied().collect();
     if sides.is_empty() {
         let why = "no replica is left: see `tidelog health`".to_owned();
-        missing.push(Missing { log: name.to_owned(), side: "any node".to_owned(), why });
+        missing.push(MissingReplica { log: name.to_owned(), side: "any node".to_owned(), why });
     }
 
     for node in sides {
@@ -261,12 +271,12 @@ fn ends(
                 None => "it does not have the log (yet)".to_owned(),
             },
         };
-        missing.push(Missing { log: name.to_owned(), side: format!("node {node}"), why });
+        missing.push(MissingReplica { log: name.to_owned(), side: format!("node {node}"), why });
     }
     ends
 }
 
-impl Compared {
+impl ComparisonReport {
     /// Adds the result for one log. A log with a single replica counts as equal.
     fn add(&mut self, name: String, log: &ComparedLog) {
         let mut sides = Vec::new();
@@ -274,7 +284,7 @@ impl Compared {
             let side = format!("node {node}");
             match chain {
                 Ok(chain) => sides.push((side, chain_text(*chain))),
-                Err(why) => self.missing.push(Missing { log: name.clone(), side, why: why.clone() }),
+                Err(why) => self.missing.push(MissingReplica { log: name.clone(), side, why: why.clone() }),
             }
         }
         if log.chains() == Chains::Differ {
@@ -298,7 +308,11 @@ pub(crate) fn offline(dirs: &[PathBuf], output: &Output) -> Result<()> {
     }
 
     let bar = progress::steps(logs.len(), "comparing logs");
-    let mut compared = Compared { reads_bytes: "`tidelog segment verify`", ..Compared::default() };
+    let mut compared = ComparisonReport {
+        reads_bytes: "`tidelog segment verify`",
+        is_offline: true,
+        ..ComparisonReport::default()
+    };
     for (log, copies) in &logs {
         let mut differs = false;
         // Compare every pair: a short copy may be a common prefix of two copies that diverge after
@@ -315,12 +329,12 @@ pub(crate) fn offline(dirs: &[PathBuf], output: &Output) -> Result<()> {
                 let why =
                     format!("it shares no offsets with {} that are intact in both", other_dir.display());
                 let side = one_dir.display().to_string();
-                compared.missing.push(Missing { log: log.to_string(), side, why });
+                compared.missing.push(MissingReplica { log: log.to_string(), side, why });
                 differs = true;
             }
             if let Some([a, b]) = &found.difference {
                 differs = true;
-                let side = |dir: &Path, frame: &offline::FrameAt| {
+                let side = |dir: &Path, frame: &offline::FrameLocation| {
                     let place = format!("byte {} of {}", frame.position.get(), frame.path.display());
                     (dir.display().to_string(), format!("{place}, chain {}", chain_text(frame.chain)))
                 };
@@ -355,7 +369,7 @@ mod tests {
     #[test]
     fn different_chains_are_a_difference_and_a_missing_answer_is_not() {
         let counts = |found: &[Option<u64>]| {
-            let mut compared = Compared::default();
+            let mut compared = ComparisonReport::default();
             compared.add("flights/0".to_owned(), &chains(found));
             (compared.equal, compared.differ.len(), compared.missing.len())
         };
@@ -370,7 +384,7 @@ mod tests {
     #[test]
     fn a_replica_that_is_behind_is_named_and_is_no_error() {
         let ends = |ends: [u64; 3]| (0..).map(NodeId).zip(ends.map(Offset)).collect::<Vec<_>>();
-        let mut compared = Compared::default();
+        let mut compared = ComparisonReport::default();
         compared.note_behind("flights/0", &ends([7, 7, 7]));
         assert!(!compared.text().contains("behind"));
 
@@ -378,7 +392,10 @@ mod tests {
 
         let text = compared.text();
         assert!(text.starts_with("replicas that are behind: 2;"), "{text}");
-        assert!(text.contains("node 2 lacks most: offsets 43..500 of log flights/1"), "{text}");
+        assert!(
+            text.contains("node 2 lacks most: offsets 43..500 of partition 1 of channel `flights`"),
+            "{text}"
+        );
         assert!(compared.verdict(&Output::new(false, false)).is_ok());
     }
 
@@ -386,9 +403,10 @@ mod tests {
     /// searched for damage.
     #[test]
     fn a_replica_that_does_not_answer_is_reported_with_its_reason() {
-        let mut compared = Compared::default();
+        let mut compared = ComparisonReport::default();
         compared.add("flights/0".to_owned(), &chains(&[Some(1), None, Some(1)]));
         let error = compared.verdict(&Output::new(false, false)).unwrap_err().to_string();
-        assert!(error.starts_with("E3241 cannot compare log flights/0 on node 1: no answer"), "{error}");
+        let expected = "E3241 cannot compare partition 0 of channel `flights` on node 1: no answer";
+        assert!(error.starts_with(expected), "{error}");
     }
 }

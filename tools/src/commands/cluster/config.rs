@@ -23,23 +23,25 @@ pub(crate) struct Config {
 enum Action {
     /// Shows each value, where it comes from, and the nodes that use it. It is the default.
     Show,
-    /// Sets values for all nodes, without a restart. They override the files of the nodes.
+    /// Sets values for all nodes, without a restart. They override the configuration files of the nodes.
     ///
     /// All running nodes try the values first. If one cannot use them, nothing changes. Only
     /// the clients in `access.admins` may change cluster settings.
     Set {
-        /// A key with the value that its flag of tidelogd would have. An empty value switches an
-        /// address off.
+        /// A key and its value, written as for the flag of tidelogd. For an address, an empty value switches
+        /// the feature off.
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = key_and_value)]
         values: Vec<(String, String)>,
     },
-    /// Lets the files of the nodes decide about these keys again, after the same trial.
+    /// Removes these cluster settings, so that the configuration files of the nodes apply again. As with
+    /// `set`, all running nodes try the values first.
     Unset {
         /// The keys.
         #[arg(required = true, value_name = "KEY")]
         keys: Vec<String>,
     },
-    /// Undoes the last change, after the same trial. A second revert undoes the first.
+    /// Undoes the last change. As with `set`, all running nodes try the values first. A second revert undoes
+    /// the first.
     Revert,
 }
 

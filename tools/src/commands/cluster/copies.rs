@@ -1,4 +1,4 @@
-//! Checks whether a node may be stopped or replaced. The leaders of its groups report which
+//! Checks whether a node may be stopped or replaced. The leaders of its raft groups report which
 //! replicas would remain and how current they are.
 //!
 //! - A **restart** keeps the disk. It is refused if fewer than a majority of a group's voters would
@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use tidelog_client::{Client, ClusterInfo, NodeState, Want};
+use tidelog_client::{Client, ClusterInfo, NodeState, WantedRole};
 use tidelog_messages::protocol::{GroupInfo, PeerInfo, ReplicaRole};
 use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::time::Instant;
@@ -41,7 +41,7 @@ pub(crate) enum Change {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Lack {
     /// An election may be in progress.
-    #[error("group {0} has no leader that answers")]
+    #[error("raft group {0} has no leader that answers")]
     NoLeader(GroupId),
     /// Too few current replicas would remain.
     #[error("{0}")]
@@ -96,7 +96,7 @@ pub(crate) async fn move_votes(client: &Client, node: NodeId) -> Result<()> {
 }
 
 fn has_only_vote(group: &tidelog_client::MemberGroup, node: NodeId) -> bool {
-    let mut voters = group.wanted.iter().filter(|replica| replica.want == Want::Voter);
+    let mut voters = group.wanted.iter().filter(|replica| replica.want == WantedRole::Voter);
     voters.next().is_some_and(|voter| voter.node == node) && voters.next().is_none()
 }
 
@@ -132,9 +132,9 @@ fn lacking_in(leader: &GroupInfo, node: NodeId, change: Change) -> Option<String
         return match (change, learner) {
             (Change::Restart, _) => None,
             (Change::Disk, Some(PeerInfo { node, replica, .. })) => Some(format!(
-                "it has the only vote of group {group} until replica {replica} on node {node} has caught up"
+                "it has the only vote of raft group {group} until replica {replica} on node {node} has caught up"
             )),
-            (Change::Disk, None) => Some(format!("it has the only replica of group {group}")),
+            (Change::Disk, None) => Some(format!("it has the only replica of raft group {group}")),
         };
     }
 
@@ -155,7 +155,7 @@ fn lacking_in(leader: &GroupInfo, node: NodeId, change: Change) -> Option<String
 
     let count = voters.len();
     Some(format!(
-        "group {group} has {count} voters, and without node {node} only {current} of them have every committed record: {why}"
+        "raft group {group} has {count} voters, and without node {node} only {current} of them have every committed record: {why}"
     ))
 }
 
@@ -182,7 +182,7 @@ mod tests {
         let wanted = |(node, learner, _): &(u64, bool, bool)| WantedReplica {
             replica: replica(*node),
             node: NodeId(*node),
-            want: if *learner { Want::Learner } else { Want::Voter },
+            want: if *learner { WantedRole::Learner } else { WantedRole::Voter },
         };
         let leader = GroupInfo {
             group: GroupId(1),

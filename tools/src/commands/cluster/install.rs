@@ -32,7 +32,7 @@ pub(crate) struct Install {
     /// The bundle of this machine; `-` is standard input.
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     bundle: PathBuf,
-    /// Accepts the bundle although its host is no address of this machine, as behind NAT.
+    /// Accepts the bundle even if its host is not an address of this machine, for example behind NAT.
     #[arg(long)]
     behind_nat: bool,
     /// Installs below this directory.

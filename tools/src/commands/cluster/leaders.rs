@@ -6,7 +6,7 @@ use tidelog_messages::protocol::{GroupHealth, GroupInfo, ReplicaRole};
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::arguments::{Drain, TransferLeader};
-use super::settle::{self, Look};
+use super::settle::{self, ChangeState};
 use crate::error::{CliError, Result};
 use crate::output::{Failure, Output, with};
 
@@ -36,7 +36,7 @@ pub(super) async fn transfer(transfer: &TransferLeader, client: &Client, output:
             failed = Some(CliError::from(error));
             break;
         }
-        lines.push(format!("group {group}: leadership transferred to node {to}"));
+        lines.push(format!("raft group {group}: leadership transferred to node {to}"));
         transferred.push(json!({ "group": group, "to": to }));
     }
 
@@ -79,7 +79,10 @@ pub(super) async fn drain(asked: &Drain, client: &Client, output: &Output) -> Re
         "node {node} is drained, and keeps its replicas; undo it with `tidelog cluster drain {node} --undo`"
     );
     let warning = (!kept.is_empty()).then(|| {
-        format!("it may still lead groups {}, which have no other voter that is not drained", listed(&kept))
+        format!(
+            "it may still lead raft groups {}, which have no other voter that is not drained",
+            listed(&kept)
+        )
     });
 
     output.show_with_warning(
@@ -91,7 +94,7 @@ pub(super) async fn drain(asked: &Drain, client: &Client, output: &Output) -> Re
 }
 
 /// The groups that only drained nodes can lead, once other nodes lead all the other groups of `node`.
-fn kept_groups(health: &Health, node: NodeId) -> Look<Vec<GroupId>> {
+fn kept_groups(health: &Health, node: NodeId) -> ChangeState<Vec<GroupId>> {
     let mut kept = Vec::new();
     let mut open = Vec::new();
     // The node may still win the election of a group without a leader.
@@ -105,9 +108,11 @@ fn kept_groups(health: &Health, node: NodeId) -> Look<Vec<GroupId>> {
     }
 
     match (health.current, open.is_empty()) {
-        (false, _) => Look::Missing("a majority of the meta group".to_owned()),
-        (true, false) => Look::Missing(format!("no other voter has taken over groups {} yet", listed(&open))),
-        (true, true) => Look::Complete(kept),
+        (false, _) => ChangeState::Missing("a majority of the meta group".to_owned()),
+        (true, false) => {
+            ChangeState::Missing(format!("no other voter has taken over raft groups {} yet", listed(&open)))
+        }
+        (true, true) => ChangeState::Complete(kept),
     }
 }
 

@@ -12,7 +12,7 @@ use tidelog_node::unsafe_recovery::RecoverError;
 use crate::error::Result;
 use crate::files;
 use crate::output::Output;
-use crate::owners::{self, KeepOwner};
+use crate::owners::{self, OwnerKeepingStorage};
 use crate::times::now;
 
 #[derive(Debug, Args)]
@@ -39,13 +39,13 @@ pub(super) fn run(asked: &MoveRaftLog, output: &Output) -> Result<()> {
         Some(dir) => {
             owners::hand_over_volume(dir, &data_dir)
                 .map_err(files::failed(dir, "give it to the node's user"))?;
-            moves::to_volume(&KeepOwner, &data_dir, dir, now())
+            moves::to_volume(&OwnerKeepingStorage, &data_dir, dir, now())
         }
-        None if asked.back => moves::back(&KeepOwner, &data_dir, now()),
-        None => moves::give_up(&KeepOwner, &data_dir, now()),
+        None if asked.back => moves::back(&OwnerKeepingStorage, &data_dir, now()),
+        None => moves::give_up(&OwnerKeepingStorage, &data_dir, now()),
     };
 
-    let volume = moved.and_then(|()| raft_volume::find(&KeepOwner, &data_dir));
+    let volume = moved.and_then(|()| raft_volume::find(&OwnerKeepingStorage, &data_dir));
     let volume = volume.map_err(|error| Box::new(RecoverError::Open(error)))?;
     let log = volume.as_ref().unwrap_or(&data_dir).join(raft_volume::LOG);
     let has_log = files::exists(&log);

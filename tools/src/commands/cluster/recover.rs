@@ -4,7 +4,7 @@
 //! - A single node that lost its raft log continues from its checkpoints, unless a learner has more. This
 //!   file handles it.
 //! - `super::survivor` handles a remaining node after a majority was lost. That is the case if the
-//!   operator names lost nodes, or if the other voters of a group are retired or have lost state.
+//!   operator names lost nodes, or if the other voters of a raft group are retired or have lost state.
 //!
 //! The recovery itself is in `tidelog_node::unsafe_recovery`.
 
@@ -16,7 +16,7 @@ use serde_json::json;
 use tidelog_engine::encryption::key_file;
 use tidelog_engine::storage::Storage;
 use tidelog_node::unsafe_recovery::evidence::ReplicaEvidence;
-use tidelog_node::unsafe_recovery::majority::{self, Left};
+use tidelog_node::unsafe_recovery::majority::{self, SurvivingNode};
 use tidelog_node::unsafe_recovery::{self, Loss, RecoverError};
 use tidelog_state::keys::PASSWORDS;
 use tidelog_wire::ids::NodeId;
@@ -26,7 +26,7 @@ use super::survivor;
 use crate::error::{CliError, Result};
 use crate::files;
 use crate::output::{Output, warn};
-use crate::owners::KeepOwner;
+use crate::owners::OwnerKeepingStorage;
 use crate::times::now;
 
 const FORGETS_KEYS: &str = "if this disk has missed a rotation, a recovery makes the older master key current again, even a \
@@ -36,11 +36,11 @@ const FORGETS_KEYS: &str = "if this disk has missed a rotation, a recovery makes
 fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
     let mut lines = vec![format!("node {} in {}", loss.node, dir.display())];
     lines.extend(loss.kept.iter().map(|(group, entry)| {
-        format!("group {group}: keeps what its files have up to entry {}; later entries are lost, and after a power cut, SIGKILL or a full disk some earlier ones too", entry.index)
+        format!("raft group {group}: keeps what its files have up to entry {}; later entries are lost, and after a power cut, SIGKILL or a full disk some earlier ones too", entry.index)
     }));
     lines.extend(loss.by_files.iter().map(|group| {
         format!(
-            "group {group}: no checkpoint can be read; it is rebuilt from the logs, without cursors, trims, the offsets of consumer groups and open transactions; a partition whose records were all removed begins at its first offset again, so check its consumer groups; open transactions of other groups may be aborted too"
+            "raft group {group}: no checkpoint can be read; it is rebuilt from the logs, without cursors, trims, the offsets of consumer groups and open transactions; a partition whose records were all removed begins at its first offset again, so check its consumer groups; open transactions of other groups may be aborted too"
         )
     }));
 
@@ -51,7 +51,7 @@ fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
     }
 
     lines.extend(loss.shared.iter().map(|group| {
-        format!("group {group}: has other replicas; if their disks are intact they fill this node, and nothing is lost")
+        format!("raft group {group}: has other replicas; if their disks are intact they fill this node, and nothing is lost")
     }));
     if !loss.unknown_logs.is_empty() {
         let logs: Vec<String> = loss.unknown_logs.iter().map(ToString::to_string).collect();
@@ -103,7 +103,7 @@ fn print(dir: &Path, loss: &Loss, is_accepted: bool, output: &Output) {
 /// Shows what would be lost. Recovers the node if the flags ask for it and the operator confirms.
 pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Output) -> Result<()> {
     let dir = files::absolute(&recover.data_dir)?;
-    let storage: Arc<dyn Storage> = Arc::new(KeepOwner);
+    let storage: Arc<dyn Storage> = Arc::new(OwnerKeepingStorage);
     // Each node of a cluster that encrypts has these files.
     if storage.list(&key_file::directory(&dir, PASSWORDS)).is_ok_and(|files| !files.is_empty()) {
         warn(FORGETS_KEYS);
@@ -149,9 +149,9 @@ pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Outp
 /// continues where most of it is, as after the loss of a majority.
 fn unless_alone(
     loss: &Loss,
-    left: std::result::Result<Left, RecoverError>,
+    left: std::result::Result<SurvivingNode, RecoverError>,
     evidence: &[ReplicaEvidence],
-) -> Result<Option<Left>> {
+) -> Result<Option<SurvivingNode>> {
     survivor::check_all_compared(&loss.others, evidence)?;
     match (left, loss.overtaken_by(evidence)) {
         (Ok(left), ahead) => {

@@ -15,10 +15,10 @@ use crate::progress;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// What is missing, or `None` if the change is complete.
-type Missing = Option<String>;
+type MissingPart = Option<String>;
 
 /// The state of a change.
-pub(crate) enum Look<T> {
+pub(crate) enum ChangeState<T> {
     Complete(T),
     /// What it waits for.
     Missing(String),
@@ -29,13 +29,13 @@ pub(super) async fn until(
     client: &Client,
     what: &str,
     seconds: u64,
-    missing: impl Fn(&ClusterInfo) -> Missing,
+    missing: impl Fn(&ClusterInfo) -> MissingPart,
 ) -> Result<ClusterInfo> {
     let look = async || {
         let info = client.admin().cluster().await?;
         let missing =
             if info.current { missing(&info) } else { Some("a majority of the meta group".to_owned()) };
-        Ok(missing.map_or(Look::Complete(info), Look::Missing))
+        Ok(missing.map_or(ChangeState::Complete(info), ChangeState::Missing))
     };
     poll(what, seconds, look).await
 }
@@ -44,17 +44,17 @@ pub(super) async fn until(
 pub(crate) async fn poll<T>(
     what: &str,
     seconds: u64,
-    look: impl AsyncFn() -> Result<Look<T>, ClientError>,
+    look: impl AsyncFn() -> Result<ChangeState<T>, ClientError>,
 ) -> Result<T> {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     let bar = progress::waiting(what.to_owned());
     loop {
         let waiting_for = match look().await {
-            Ok(Look::Complete(result)) => {
+            Ok(ChangeState::Complete(result)) => {
                 bar.finish_and_clear();
                 return Ok(result);
             }
-            Ok(Look::Missing(text)) => text,
+            Ok(ChangeState::Missing(text)) => text,
             Err(error @ (ClientError::Unreachable { .. } | ClientError::Timeout { .. })) => error.to_string(),
             Err(error) => return Err(error.into()),
         };
@@ -73,7 +73,7 @@ pub(super) async fn members(
     client: &Client,
     what: &str,
     seconds: u64,
-    missing: impl Fn(&ClusterInfo) -> Missing,
+    missing: impl Fn(&ClusterInfo) -> MissingPart,
 ) -> Result<ClusterInfo> {
     until(client, what, seconds, missing).await.map_err(|error| {
         let CliError::NotSettled { seconds, waiting_for } = error else { return error };
@@ -112,7 +112,7 @@ pub(super) fn state(info: &ClusterInfo, node: NodeId) -> Option<NodeState> {
 }
 
 /// What is missing until `node` is an active member with all of its replicas.
-pub(super) fn unsettled(info: &ClusterInfo, node: NodeId) -> Missing {
+pub(super) fn unsettled(info: &ClusterInfo, node: NodeId) -> MissingPart {
     match state(info, node) {
         Some(NodeState::Active) => {}
         None => return Some(format!("node {node} has not joined yet")),
@@ -131,28 +131,28 @@ pub(super) fn unsettled(info: &ClusterInfo, node: NodeId) -> Missing {
 }
 
 /// The replicas that are still on a node that leaves.
-pub(super) fn held(info: &ClusterInfo, node: NodeId) -> Missing {
+pub(super) fn held(info: &ClusterInfo, node: NodeId) -> MissingPart {
     let held = info.groups.iter().filter(|group| {
         let on_node = group.wanted.iter().filter(|replica| replica.node == node);
         on_node.into_iter().any(|replica| {
             group.voters.contains(&replica.replica)
                 || group.learners.contains(&replica.replica)
-                || replica.want != tidelog_client::Want::Gone
+                || replica.want != tidelog_client::WantedRole::Gone
         })
     });
     let held: Vec<String> = held.map(|group| group.group.to_string()).collect();
-    (!held.is_empty()).then(|| format!("node {node} still has replicas of groups {}", held.join(", ")))
+    (!held.is_empty()).then(|| format!("node {node} still has replicas of raft groups {}", held.join(", ")))
 }
 
 #[cfg(test)]
 mod tests {
-    use tidelog_client::{MemberGroup, Want, WantedReplica};
+    use tidelog_client::{MemberGroup, WantedReplica, WantedRole};
     use tidelog_wire::ids::{ClusterId, GroupId, ReplicaId};
 
     use super::*;
 
-    fn info(replicas: &[(u64, u64, Want)], voters: &[u64]) -> ClusterInfo {
-        let wanted = |(replica, node, want): &(u64, u64, Want)| WantedReplica {
+    fn info(replicas: &[(u64, u64, WantedRole)], voters: &[u64]) -> ClusterInfo {
+        let wanted = |(replica, node, want): &(u64, u64, WantedRole)| WantedReplica {
             replica: ReplicaId(*replica),
             node: NodeId(*node),
             want: *want,
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_node_has_a_replica_until_its_group_reports_the_removal() {
-        let leaving = [(1, 0, Want::Voter), (2, 1, Want::Gone)];
+        let leaving = [(1, 0, WantedRole::Voter), (2, 1, WantedRole::Gone)];
         let text = held(&info(&leaving, &[1, 2]), NodeId(1)).unwrap();
         assert!(text.contains("groups 3"), "{text}");
         assert_eq!(held(&info(&leaving, &[1]), NodeId(1)), None);

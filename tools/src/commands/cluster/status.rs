@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use tidelog_client::{
-    Client, ClientError, ClusterInfo, MemberGroup, MemberNode, NodeState, NodeStatus, Profile, Want,
+    Client, ClientError, ClusterInfo, MemberGroup, MemberNode, NodeState, NodeStatus, Profile, WantedRole,
 };
 use tidelog_messages::protocol::{GroupInfo, ReplicaRole};
 use tidelog_wire::ids::{GroupId, NodeId};
@@ -164,7 +164,9 @@ fn missing(node: NodeId, answer: &Result<NodeStatus, ClientError>) -> Option<Str
     let halted: Vec<String> = halted.map(|group| group.group.to_string()).collect();
     Some(match halted.is_empty() {
         true => format!("node {node} is not ready"),
-        false => format!("node {node} is not ready: its replicas of groups {} are halted", halted.join(", ")),
+        false => {
+            format!("node {node} is not ready: its replicas of raft groups {} are halted", halted.join(", "))
+        }
     })
 }
 
@@ -173,7 +175,7 @@ fn member_view(info: &ClusterInfo, member: &MemberNode, answers: &Answers) -> No
     let node = member.info.node;
     let reported = reported_node(node, answers);
     let wanted = info.groups.iter().flat_map(|group| &group.wanted);
-    let replicas = wanted.filter(|replica| replica.node == node && replica.want != Want::Gone).count();
+    let replicas = wanted.filter(|replica| replica.node == node && replica.want != WantedRole::Gone).count();
     NodeView {
         state: Some(member.state),
         version: reported.version.or_else(|| Some(member.info.version.clone())),
@@ -227,9 +229,9 @@ fn group_view(info: &ClusterInfo, group: &MemberGroup, answers: &Answers) -> Gro
                 "none"
             }),
             want: Some(match replica.want {
-                Want::Voter => "voter",
-                Want::Learner => "learner",
-                Want::Gone => "none",
+                WantedRole::Voter => "voter",
+                WantedRole::Learner => "learner",
+                WantedRole::Gone => "none",
             }),
             reported: found.map(ReplicaReport::of),
         }
@@ -301,7 +303,7 @@ fn open_steps(group: &GroupView) -> impl Iterator<Item = String> {
             (_, "none") => "leaves".to_owned(),
             (is, want) => format!("changes from {is} to {want}"),
         };
-        Some(format!("group {}: replica {replica} on node {node} {change}", group.id))
+        Some(format!("raft group {}: replica {replica} on node {node} {change}", group.id))
     })
 }
 

@@ -22,14 +22,15 @@ use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::Storage;
 use tidelog_messages::protocol::ReplicaRole;
 use tidelog_node::unsafe_recovery::dropped::Trim;
-use tidelog_node::unsafe_recovery::evidence::{Condition, Remaining, ReplicaEvidence};
-use tidelog_node::unsafe_recovery::majority::{self, Left};
+use tidelog_node::unsafe_recovery::evidence::{Condition, ReplicaEvidence, SurvivingReplica};
+use tidelog_node::unsafe_recovery::majority::{self, SurvivingNode};
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, Term};
 
 use super::arguments::Recover;
 use super::status::ask_each;
 use crate::error::{CliError, Result};
 use crate::files;
+use crate::log_names::on_disk;
 use crate::online::Answers;
 use crate::output::Output;
 use crate::times::now;
@@ -68,7 +69,7 @@ pub(super) fn run(
     recover: &Recover,
     storage: &Arc<dyn Storage>,
     dir: &Path,
-    left: &Left,
+    left: &SurvivingNode,
     lost: &BTreeSet<NodeId>,
     mut evidence: Vec<ReplicaEvidence>,
     output: &Output,
@@ -142,7 +143,12 @@ pub(super) async fn evidence(
 impl Case<'_> {
     /// Describes what remains, as text and as JSON. `is_accepted` if the node was recovered, and not only
     /// examined.
-    fn found(&self, left: &Left, evidence: &[ReplicaEvidence], is_accepted: bool) -> (String, Value) {
+    fn found(
+        &self,
+        left: &SurvivingNode,
+        evidence: &[ReplicaEvidence],
+        is_accepted: bool,
+    ) -> (String, Value) {
         let list = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let node = left.node;
         let dir = self.dir.display().to_string();
@@ -168,9 +174,9 @@ impl Case<'_> {
         });
         lines.extend(groups.iter().map(GroupView::text));
         lines.extend(elsewhere.iter().map(|(group, nodes)| match nodes.as_slice() {
-            [] => format!("group {group}: all replicas and their records are lost"),
+            [] => format!("raft group {group}: all replicas and their records are lost"),
             nodes => format!(
-                "group {group}: no replica here; nodes {} have one: run this command there once this node is ready",
+                "raft group {group}: no replica here; nodes {} have one: run this command there once this node is ready",
                 list(nodes)
             ),
         }));
@@ -237,14 +243,15 @@ fn trim_command(Trim { channel, log, to }: &Trim) -> String {
 
 /// The line about the `logs` that the recovery has moved to `piece`.
 fn quarantined(logs: &[String], piece: &str) -> String {
+    let logs: Vec<String> = logs.iter().map(String::as_str).map(on_disk).collect();
     format!(
-        "no group continues logs {} here: either their channel is lost, or a split gave them to a group that this node cannot \
+        "no raft group continues {} here: either the channel is lost, or a split gave these logs to a raft group that this node cannot \
          continue; the logs are in {piece}: `tidelog import NEW --data-dir {piece} --generation G --unproven take` imports them",
         logs.join(", ")
     )
 }
 
-fn judged(left: &Left, evidence: &[ReplicaEvidence]) -> Vec<GroupView> {
+fn judged(left: &SurvivingNode, evidence: &[ReplicaEvidence]) -> Vec<GroupView> {
     left.groups.iter().map(|group| GroupView::of(group, evidence)).collect()
 }
 
@@ -271,7 +278,7 @@ fn running(answers: &Answers) -> Vec<ReplicaEvidence> {
 }
 
 impl GroupView {
-    fn of(group: &Remaining, evidence: &[ReplicaEvidence]) -> Self {
+    fn of(group: &SurvivingReplica, evidence: &[ReplicaEvidence]) -> Self {
         let judged = group.judge(evidence);
         Self {
             group: group.group,
@@ -301,7 +308,7 @@ impl GroupView {
             format!("; node {node} may have records that this node lacks: copy its data directory before this node starts")
         });
         format!(
-            "group {group}: last entry here {last} (term {last_term}), highest commit index known to any reachable node {committed}; \
+            "raft group {group}: last entry here {last} (term {last_term}), highest commit index known to any reachable node {committed}; \
              {verdict}{advice}"
         )
     }

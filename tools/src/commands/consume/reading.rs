@@ -8,10 +8,11 @@
 //! group share that fate, so the command waits for one timeout, not for one for each partition.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Fetched, Record, Start};
 use tidelog_messages::protocol::OffsetSpec;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition};
@@ -65,7 +66,7 @@ pub(super) struct Source {
     pub(super) is_commit: bool,
 }
 
-pub(super) struct Reading {
+pub(super) struct ChannelReader {
     client: Client,
     channel: String,
     options: ConsumerOptions,
@@ -76,7 +77,7 @@ pub(super) struct Reading {
     unread: Mutex<BTreeMap<Partition, ClientError>>,
 }
 
-impl Reading {
+impl ChannelReader {
     pub(super) fn new(
         client: Client,
         channel: String,
@@ -128,7 +129,11 @@ impl Reading {
         let mut new = Vec::new();
         for found in info.partitions.iter().skip(known) {
             if let Some(node) = self.options.node.map(NodeId).filter(|node| !found.replicas.contains(node)) {
-                return Err(CliError::NoReplica { log: found.log, node });
+                return Err(CliError::NoReplica {
+                    channel: info.name.clone(),
+                    partition: found.log.partition,
+                    node,
+                });
             }
 
             let source =
@@ -146,7 +151,7 @@ impl Reading {
     }
 
     fn added(&self) -> MutexGuard<'_, Vec<Source>> {
-        self.added.lock().unwrap_or_else(PoisonError::into_inner)
+        self.added.lock()
     }
 
     /// Fails if a partition is unavailable.
@@ -290,7 +295,7 @@ impl Reading {
     }
 
     fn unread(&self) -> MutexGuard<'_, BTreeMap<Partition, ClientError>> {
-        self.unread.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unread.lock()
     }
 }
 
@@ -338,7 +343,8 @@ pub(crate) async fn read_available(mut consumer: Consumer, chunks: &mpsc::Sender
             return Ok(is_held);
         }
         if empty > EMPTY_MAX {
-            return Err(CliError::Stalled { log, offset: consumer.position(), end });
+            let channel = consumer.channel().to_owned();
+            return Err(CliError::Stalled { channel, log, offset: consumer.position(), end });
         }
         if empty > 0 {
             tokio::time::sleep(WAIT).await;

@@ -95,7 +95,7 @@ fn search_of(consume: &Consume, generation: Generation, client: &Client) -> Resu
     Ok(search)
 }
 
-struct Searching<'a> {
+struct SearchRun<'a> {
     client: &'a Client,
     consume: &'a Consume,
     output: &'a Output,
@@ -121,7 +121,7 @@ pub(super) async fn run(
     client: &Client,
     output: &Output,
 ) -> Result<()> {
-    let mut searching = Searching {
+    let mut searching = SearchRun {
         client,
         consume,
         output,
@@ -156,7 +156,7 @@ pub(super) async fn run(
     searching.verdict(ended)
 }
 
-impl Searching<'_> {
+impl SearchRun<'_> {
     /// The caller may cancel it at any time.
     async fn steps(&mut self) -> Result<()> {
         while self.wanted > 0 {
@@ -182,7 +182,7 @@ impl Searching<'_> {
             }
 
             self.search = next;
-            self.found = self.found + count;
+            self.found += count;
             self.wanted = self.wanted.saturating_sub(count);
             match page.left {
                 0 if self.search.follows => tokio::time::sleep(POLL_EVERY).await,
@@ -269,7 +269,12 @@ impl Searching<'_> {
             self.client.consumer_of_log(&self.consume.channel, log, Start::Offset(offset), options).await?;
         let found =
             next_records(&mut consumer).await?.records.into_iter().find(|record| record.offset == offset);
-        found.ok_or(CliError::Stalled { log, offset, end: offset.plus(1) })
+        found.ok_or_else(|| CliError::Stalled {
+            channel: self.consume.channel.clone(),
+            log,
+            offset,
+            end: offset.plus(1),
+        })
     }
 
     async fn write(&mut self, lines: &[u8]) -> Result<()> {

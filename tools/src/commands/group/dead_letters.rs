@@ -34,7 +34,7 @@ pub(crate) struct Selection {
     /// Only the dead letters of this channel.
     #[arg(long, value_name = "CHANNEL", value_parser = channel_name)]
     channel: Option<String>,
-    /// Only those of this partition.
+    /// Only the dead letters of this partition.
     #[arg(long, value_name = "P", requires = "channel")]
     partition: Option<u32>,
     /// Only the record with this offset.
@@ -46,7 +46,7 @@ pub(crate) struct Selection {
 pub(crate) struct List {
     #[command(flatten)]
     selection: Selection,
-    /// Shows at most so many.
+    /// Shows at most this many dead letters.
     #[arg(long, value_name = "N", default_value_t = 100)]
     max: usize,
 }
@@ -83,7 +83,7 @@ struct RecordAddress {
 
 /// A queue that the command could not finish.
 #[derive(Debug, Serialize)]
-struct Unfinished {
+struct UnfinishedQueue {
     channel: String,
     partition: Partition,
     reason: String,
@@ -104,12 +104,12 @@ struct Letter {
 }
 
 #[derive(Debug, Serialize)]
-struct Listed {
+struct LetterList {
     group: String,
     /// The dead letters in all selected queues whose leaders have answered.
     total: u64,
     dead_letters: Vec<Letter>,
-    unfinished: Vec<Unfinished>,
+    unfinished: Vec<UnfinishedQueue>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -122,7 +122,7 @@ struct Report {
     gone: u64,
     /// The first of the gone records.
     gone_records: Vec<RecordAddress>,
-    unfinished: Vec<Unfinished>,
+    unfinished: Vec<UnfinishedQueue>,
     #[serde(flatten)]
     failure: Option<Failure>,
 }
@@ -176,8 +176,8 @@ impl Queue {
         RecordAddress { channel: self.channel.clone(), partition: self.log.partition, offset }
     }
 
-    fn unfinished(&self, reason: String) -> Unfinished {
-        Unfinished { channel: self.channel.clone(), partition: self.log.partition, reason }
+    fn unfinished(&self, reason: String) -> UnfinishedQueue {
+        UnfinishedQueue { channel: self.channel.clone(), partition: self.log.partition, reason }
     }
 
     fn dead_letters<'a>(&'a self, client: &'a AdminClient) -> DeadLetters<'a> {
@@ -216,13 +216,13 @@ impl Queue {
 }
 
 /// The queues whose leaders have answered, and the others.
-fn by_answer(all: Vec<Queue>) -> (Vec<Queue>, Vec<Unfinished>) {
+fn by_answer(all: Vec<Queue>) -> (Vec<Queue>, Vec<UnfinishedQueue>) {
     let (known, unknown): (Vec<_>, Vec<_>) = all.into_iter().partition(|queue| queue.letters.is_some());
     (known, unknown.iter().map(|queue| queue.unfinished(queues::NO_ANSWER.to_owned())).collect())
 }
 
 /// Fails if a queue is unfinished.
-fn check_finished(unfinished: &[Unfinished], outcome: Outcome) -> Result<()> {
+fn check_finished(unfinished: &[UnfinishedQueue], outcome: Outcome) -> Result<()> {
     let Some(first) = unfinished.first() else { return Ok(()) };
     Err(CliError::QueuesUnfinished { queues: unfinished.len(), first: first.text(), outcome })
 }
@@ -265,7 +265,7 @@ pub(super) async fn list(client: &Client, List { selection, max }: List, output:
     }
 
     let total = known.iter().filter_map(|queue| queue.letters).fold(0, u64::saturating_add).max(shown);
-    output.print(&Listed { group: selection.name, total, dead_letters: letters, unfinished });
+    output.print(&LetterList { group: selection.name, total, dead_letters: letters, unfinished });
     result
 }
 
@@ -343,7 +343,7 @@ impl RecordAddress {
     }
 }
 
-impl Unfinished {
+impl UnfinishedQueue {
     fn text(&self) -> String {
         printable(&format!("channel {}, partition {}: {}", self.channel, self.partition, self.reason))
     }
@@ -362,7 +362,7 @@ impl Letter {
     }
 }
 
-impl Answer for Listed {
+impl Answer for LetterList {
     fn text(&self) -> String {
         let Self { group, total, dead_letters, unfinished } = self;
         let least = if unfinished.is_empty() { "" } else { "at least " };
@@ -371,7 +371,11 @@ impl Answer for Listed {
             dead_letters.len()
         ));
         let letters = dead_letters.iter().map(|letter| letter.text() + "\n");
-        letters.chain(unfinished.iter().map(Unfinished::text)).chain([last]).collect::<Vec<_>>().join("\n")
+        letters
+            .chain(unfinished.iter().map(UnfinishedQueue::text))
+            .chain([last])
+            .collect::<Vec<_>>()
+            .join("\n")
     }
 }
 
@@ -384,6 +388,6 @@ impl Answer for Report {
         };
         let lines = gone_records.iter().map(|place| format!("gone: {}", place.text()));
         let last = printable(&format!("share group {group}: {done}"));
-        lines.chain(unfinished.iter().map(Unfinished::text)).chain([last]).collect::<Vec<_>>().join("\n")
+        lines.chain(unfinished.iter().map(UnfinishedQueue::text)).chain([last]).collect::<Vec<_>>().join("\n")
     }
 }

@@ -1,4 +1,4 @@
-//! `group delete`: deletes one group, or all consumer groups that have no members.
+//! `group delete`: deletes one consumer group or share group, or all consumer groups that have no members.
 //!
 //! The coordinator checks the members again when it deletes a group. So a group that gets a member after the
 //! list was made stays.

@@ -62,7 +62,8 @@ pub(super) async fn describe(client: &Client, name: String, output: &Output) -> 
     let count = members.len();
     let unread = or_unknown(lag.records);
     let age = behind(lag.seconds);
-    let title = printable(&format!("group {name}: {state}, members {count}, lag {unread}, behind {age}"));
+    let title =
+        printable(&format!("consumer group {name}: {state}, members {count}, lag {unread}, behind {age}"));
     let members = members.iter().map(|member| {
         let view = json!({ "id": member.id, "client": member.client, "host": member.host });
         with(view, "instance", member.instance.clone())

@@ -18,7 +18,7 @@ use crate::values::setting;
 
 /// The help text for the settings of a share group.
 const SETTINGS: &str = "\
-Settings, with their values in a new group. Kafka's defaults follow in brackets if they differ.
+Settings, with their values in a new share group. Kafka's defaults follow in brackets if they differ.
   share.auto.offset.reset = earliest [latest]
       Where a new queue starts: earliest, latest, or an age such as by_duration:PT1H.
   share.record.lock.duration.ms = 30000
@@ -80,7 +80,8 @@ pub(crate) struct Configure {
     /// Returns a setting to Kafka's default. Can be repeated.
     #[arg(long, value_name = "NAME")]
     reset: Vec<String>,
-    /// A new group gets Kafka's defaults: it starts at the end, does not back off, and has no dead-letter channel.
+    /// A new share group gets Kafka's defaults: it starts at the end, does not back off, and has no
+    /// dead-letter channel.
     #[arg(long)]
     kafka_defaults: bool,
 }

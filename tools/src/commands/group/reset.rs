@@ -1,9 +1,9 @@
-//! `group reset`: shows the new offsets of a group, or sets them with `--apply`.
+//! `group reset`: shows the new offsets of a consumer group or share group, or sets them with `--apply`.
 
 use serde_json::json;
 use tidelog_client::{Client, Start};
 use tidelog_operations::OperationError;
-use tidelog_operations::reset_offsets::{self, Plan, PlannedOffset, ResetTo, Unfinished};
+use tidelog_operations::reset_offsets::{self, Plan, PlannedOffset, ResetFailure, ResetPosition};
 use tidelog_wire::ids::Partition;
 
 use super::{ASKED_AT_ONCE, Reset};
@@ -16,10 +16,10 @@ pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Res
     let Reset { name, to, channel, partition, apply } = reset;
     let admin = online::admin(client);
     let to = match to {
-        Start::Earliest => ResetTo::Earliest,
-        Start::Latest => ResetTo::Latest,
-        Start::Time(time) => ResetTo::Time(time),
-        Start::Offset(offset) => ResetTo::Offset(offset),
+        Start::Earliest => ResetPosition::Earliest,
+        Start::Latest => ResetPosition::Latest,
+        Start::Time(time) => ResetPosition::Time(time),
+        Start::Offset(offset) => ResetPosition::Offset(offset),
     };
 
     let reset = reset_offsets::Reset { to, channel, partition: partition.map(Partition) };
@@ -56,7 +56,7 @@ pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Res
 }
 
 /// The error of a reset of `all` offsets.
-fn failure(Unfinished { done, cause }: Unfinished, all: usize) -> CliError {
+fn failure(ResetFailure { done, cause }: ResetFailure, all: usize) -> CliError {
     let is_unknown = matches!(&cause, OperationError::Request(error) if error.may_have_committed());
     if done == 0 && !is_unknown {
         return cause.into();
@@ -81,7 +81,7 @@ mod tests {
         let after = |done| {
             let cause =
                 OperationError::Request(ClientError::Unreachable { tried: "node 0".to_owned() }.into());
-            failure(Unfinished { done, cause }, 1_500)
+            failure(ResetFailure { done, cause }, 1_500)
         };
         assert_eq!(after(0).outcome(), Outcome::NotCommitted);
         let error = after(1_000);

@@ -37,9 +37,9 @@ use tokio::time::{Instant, timeout};
 use crate::error::{CliError, Result};
 use crate::output::{Failure, Output, warn, with};
 use crate::values::{channel_name, positive_duration};
-use awaited::Awaited;
+use awaited::AwaitedSuspect;
 use guard::Guard;
-use job::{Ended, JobOutcome, Supervisor};
+use job::{EndedJob, JobOutcome, Supervisor};
 use process::Launcher;
 use stop::{Phase, Stop};
 
@@ -72,10 +72,10 @@ pub(crate) struct Work {
     /// Ends after this many jobs, whatever their results are.
     #[arg(long, value_name = "N")]
     max: Option<u64>,
-    /// Ends when the group has finished all records of the channel, including retries and delayed ones.
+    /// Ends when the share group has finished all records of the channel, including retries and delayed ones.
     #[arg(long)]
     until_empty: bool,
-    /// The program and its arguments. No shell reads them.
+    /// The program and its arguments. They are run directly, without a shell.
     #[arg(last = true, required = true, value_name = "COMMAND", value_hint = ValueHint::Other)]
     command: Vec<OsString>,
 }
@@ -99,13 +99,13 @@ struct Shift<'a> {
     client: &'a Client,
     output: &'a Output,
     supervisor: Arc<Supervisor>,
-    running: JoinSet<Ended>,
+    running: JoinSet<EndedJob>,
     started: u64,
     /// The limits of the suspects that run.
     limits: Vec<u32>,
-    awaited: Option<Awaited>,
+    awaited: Option<AwaitedSuspect>,
     /// The jobs that have ended since the last report. `None` for a task that has panicked.
-    unreported: Vec<Option<Ended>>,
+    unreported: Vec<Option<EndedJob>>,
     warned: Option<(String, Instant)>,
     summary: Summary,
 }
@@ -236,7 +236,7 @@ impl Shift<'_> {
         loop {
             if let Ok(joined) = timeout(TURN_WAIT, self.running.join_next()).await {
                 match joined?.ok() {
-                    Some(Ended { job, verdict: None, .. }) => return Some(job),
+                    Some(EndedJob { job, verdict: None, .. }) => return Some(job),
                     ended => self.note(ended),
                 }
             }
@@ -262,7 +262,7 @@ impl Shift<'_> {
         let (accepted, taken) = supervisor.worker.accept_and_take(slice::from_ref(&job), free).await;
         match accepted {
             Ok(()) => {
-                self.note(Some(Ended { job, verdict: Some(JobOutcome::Accepted), reason: String::new() }));
+                self.note(Some(EndedJob { job, verdict: Some(JobOutcome::Accepted), reason: String::new() }));
             }
             Err(_) => drop(self.running.spawn(supervisor.accept(job))),
         }
@@ -284,8 +284,10 @@ impl Shift<'_> {
             if self.supervisor.stop.has_begun() { 0 } else { slots.saturating_sub(self.running.len()) };
         let surplus = jobs.split_off(fitting.min(jobs.len()));
         self.awaited = match limit {
-            Some(limit) => (!surplus.is_empty()).then(|| Awaited::begin(limit, self.awaited, Instant::now())),
-            None => self.awaited.and_then(Awaited::after_take),
+            Some(limit) => {
+                (!surplus.is_empty()).then(|| AwaitedSuspect::begin(limit, self.awaited, Instant::now()))
+            }
+            None => self.awaited.and_then(AwaitedSuspect::after_take),
         };
 
         for job in jobs {
@@ -369,7 +371,7 @@ impl Shift<'_> {
     }
 
     /// Notes the end of a job, and prints nothing. `None` if its task has panicked.
-    fn note(&mut self, ended: Option<Ended>) {
+    fn note(&mut self, ended: Option<EndedJob>) {
         self.lift_limit(ended.as_ref().and_then(|ended| ended.job.jobs_max));
         self.unreported.push(ended);
     }
@@ -381,8 +383,8 @@ impl Shift<'_> {
     }
 
     /// Counts and prints the end of a job. Blocks while the output is full.
-    fn report(&mut self, ended: Option<Ended>) {
-        let Some(Ended { job, verdict: Some(verdict), reason }) = ended else {
+    fn report(&mut self, ended: Option<EndedJob>) {
+        let Some(EndedJob { job, verdict: Some(verdict), reason }) = ended else {
             return self.summary.unconfirmed += 1;
         };
         let (count, result) = match verdict {

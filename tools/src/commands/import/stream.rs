@@ -28,6 +28,8 @@ const BATCH_RECORDS: u32 = 500;
 pub(super) struct ImportedLines {
     channel: String,
     log: String,
+    #[serde(skip)]
+    partition: u32,
     /// Records that the partition had before this call, from an interrupted import.
     resumed_at: u64,
     /// Records appended by this call.
@@ -40,9 +42,9 @@ pub(super) struct ImportedLines {
 
 impl Answer for ImportedLines {
     fn text(&self) -> String {
-        let Self { channel, log, resumed_at, appended, records, proof } = self;
+        let Self { channel, partition, resumed_at, appended, records, proof, .. } = self;
         format!(
-            "channel {channel} ({log}): {records} records, {appended} appended now, {resumed_at} existed before; verified: {proof}"
+            "channel {channel}, partition {partition}: {records} records, {appended} appended now, {resumed_at} existed before; verified: {proof}"
         )
     }
 }
@@ -85,7 +87,13 @@ impl Receiver {
         let start = self.client.offset_at(&self.channel, log, OffsetSpec::Earliest).await?;
         if start > first {
             let why = format!("the records before offset {start} are removed, so they cannot be compared");
-            return Err(OperationError::SourceMismatch { log, offset: first, why }.into());
+            return Err(OperationError::SourceMismatch {
+                channel: self.channel.clone(),
+                log,
+                offset: first,
+                why,
+            }
+            .into());
         }
 
         let options = ConsumerOptions { uncommitted: true, ..ConsumerOptions::default() };
@@ -93,13 +101,23 @@ impl Receiver {
             self.client.consumer(&self.channel, log.partition.get(), Start::Offset(first), options).await?;
         let mut waiting = VecDeque::new();
         for offset in (first.get()..end.get()).map(Offset) {
-            let differs = |why: &str| OperationError::SourceMismatch { log, offset, why: why.to_owned() };
+            let differs = |why: &str| OperationError::SourceMismatch {
+                channel: self.channel.clone(),
+                log,
+                offset,
+                why: why.to_owned(),
+            };
             let line = lines.read()?.ok_or_else(|| differs(too_short))?;
             if waiting.is_empty() {
                 waiting.extend(next_records(&mut consumer).await?.records);
             }
 
-            let record = waiting.pop_front().ok_or(CliError::Stalled { log, offset, end: offset.plus(1) })?;
+            let record = waiting.pop_front().ok_or_else(|| CliError::Stalled {
+                channel: self.channel.clone(),
+                log,
+                offset,
+                end: offset.plus(1),
+            })?;
             if record.value != line.record.value || record.key != line.record.key {
                 return Err(differs("the record differs from the stream").into());
             }
@@ -137,7 +155,9 @@ pub(super) async fn import(
     let appended = sent.summary.records;
     if end.get() != resumed_at.get() + appended {
         let why = format!("it ends at {end} after an import of {} records", resumed_at.get() + appended);
-        return Err(OperationError::SourceMismatch { log, offset: end, why }.into());
+        return Err(
+            OperationError::SourceMismatch { channel: receiver.channel, log, offset: end, why }.into()
+        );
     }
 
     let proof = match input.file() {
@@ -151,5 +171,14 @@ pub(super) async fn import(
 
     let records = receiver.records(end);
     let channel = receiver.channel;
-    Ok(ImportedLines { channel, log: log.to_string(), resumed_at: existed, appended, records, proof })
+    let partition = log.partition.get();
+    Ok(ImportedLines {
+        channel,
+        log: log.to_string(),
+        partition,
+        resumed_at: existed,
+        appended,
+        records,
+        proof,
+    })
 }

@@ -12,7 +12,7 @@ pub(crate) enum Mirror {
     ///
     /// Exits with 1 if something forbids the mirror.
     Plan(Definition),
-    /// Runs the plan, and then follows all matching topics, also later ones.
+    /// Runs the checks of `plan`, and then keeps copying all matching topics, including those created later.
     ///
     /// The nodes copy in the background. For an existing mirror, the flags replace all earlier ones.
     Create(Definition),
@@ -21,16 +21,18 @@ pub(crate) enum Mirror {
     /// Exits with 4 if a mirror has a finding, if its missing offsets are unknown, or if the time of --wait is over.
     Status(Status),
     /// Stops copying. The channels stay read-only.
-    Pause(Named),
-    /// Continues after a pause, a restore or an unsafe recovery. Retries halts whose cause can go away.
-    Resume(Named),
+    Pause(NameArgument),
+    /// Continues after a pause, a restore or an unsafe recovery. Also retries halted channels if their cause
+    /// may have gone away.
+    Resume(NameArgument),
     /// Deletes channels, so that the mirror copies them anew.
     ///
     /// Records that the source no longer has are gone afterwards. A channel stays if the source does not show its topic.
     Recopy {
         /// Name of the mirror.
         name: String,
-        /// These channels, with `*` for any text. Default: those that are halted or unproven.
+        /// These channels, with `*` for any text. Default: the channels that are halted, or unproven because
+        /// they may have missed a tombstone.
         #[arg(long, value_name = "PATTERN,…", value_delimiter = ',')]
         topics: Vec<String>,
         /// Also deletes records that clients wrote to this cluster, and that `copy-tail` has not saved.
@@ -42,8 +44,9 @@ pub(crate) enum Mirror {
     /// Reads both sides again, and names the first difference of each partition.
     ///
     /// Exits with 0 if they are equal, with 3 if a part is only not copied yet, and otherwise with 1.
-    Verify(Named),
-    /// Makes channels writable if nothing is left behind at the source. Otherwise it changes nothing.
+    Verify(NameArgument),
+    /// Makes mirrored channels writable if everything at the source has been copied. Otherwise it changes
+    /// nothing.
     ///
     /// First stop the producers and consumers of the source. The command takes at least 10 s.
     Promote {
@@ -53,7 +56,7 @@ pub(crate) enum Mirror {
         #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(0..=86_400))]
         wait: u64,
     },
-    /// Makes channels writable without the source. Loses what is not copied yet.
+    /// Makes mirrored channels writable when the source is lost. Loses what is not copied yet.
     ///
     /// Without --accept-loss, it only prints the loss.
     Failover(Failover),
@@ -61,7 +64,7 @@ pub(crate) enum Mirror {
     ///
     /// First stop the clients of this cluster. A repetition continues the command, and writes no record twice.
     /// Exits with 3 if a transaction is still open or a group is still active after the time of --wait.
-    /// Exits with 1 if the source allows what you have withdrawn here.
+    /// Exits with 1 if the source still grants a permission that you have withdrawn here.
     Failback {
         /// Name of the mirror.
         name: String,
@@ -69,7 +72,7 @@ pub(crate) enum Mirror {
         #[arg(long, value_name = "SECONDS", default_value_t = 90, value_parser = clap::value_parser!(u64).range(0..=86_400))]
         wait: u64,
     },
-    /// Produces the committed records behind the promotion point to another cluster.
+    /// Sends the committed records that were written after the promotion point to another cluster.
     ///
     /// Run it on the cluster that has these records, after making their channels read-only. A repetition
     /// continues it. Exits with 3 if a channel may get further records.
@@ -105,7 +108,7 @@ impl Mirror {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Named {
+pub(crate) struct NameArgument {
     /// Name of the mirror.
     pub(super) name: String,
 }
@@ -115,13 +118,14 @@ pub(crate) struct Definition {
     /// Name of the mirror. Each node needs the file NAME.properties in its folder `mirror.sources`, with the
     /// addresses and the login of the source.
     pub(super) name: String,
-    /// The topics, with `*` for any text. Only a pattern that begins with `__` matches such a name.
+    /// The topics, with `*` for any text. A topic whose name begins with `__` needs a pattern that begins
+    /// with `__`.
     #[arg(long, value_name = "PATTERN,…", value_delimiter = ',', required = true)]
     topics: Vec<String>,
     /// The groups whose offsets in these topics are copied.
     #[arg(long, value_name = "PATTERN,…", value_delimiter = ',', default_value = "*")]
     groups: Vec<String>,
-    /// Copies the offsets of no group.
+    /// Does not copy the offsets of any group.
     #[arg(long, conflicts_with = "groups")]
     no_groups: bool,
     /// Also copies ACLs, but no passwords.
@@ -170,8 +174,8 @@ pub(crate) struct Selection {
 pub(crate) struct Failover {
     #[command(flatten)]
     pub(super) selection: Selection,
-    /// New records begin so many offsets above the last known end of the source. Choose more than one partition
-    /// can have taken since then.
+    /// New records begin this many offsets above the last known end of the source. Choose more than the
+    /// number of records that any one partition of the source can have received since then.
     #[arg(long, value_name = "OFFSETS", default_value_t = FAILOVER_GAP)]
     pub(super) gap: u64,
     /// Carries the failover out. Nobody can undo it.

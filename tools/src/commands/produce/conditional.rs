@@ -10,7 +10,7 @@ use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_BYTES_MIN};
 use tokio::time::Instant;
 
 use super::syntax::refuse_if;
-use super::{Chunks, Sent, Shape, Summary, shaped};
+use super::{Chunks, ProduceOutcome, Shape, Summary, shaped};
 use crate::error::{CliError, Result};
 use crate::progress::interrupted_or;
 
@@ -29,14 +29,14 @@ impl Condition {
     /// Appends the whole input. Without a condition, it does nothing and returns `None`.
     ///
     /// # Errors
-    /// Only errors before the batch is sent. Later ones are in [`Sent::failure`].
+    /// Only errors before the batch is sent. Later ones are in [`ProduceOutcome::failure`].
     pub(super) async fn send(
         self,
         client: &Client,
         channel: &str,
         shape: &Shape,
         chunks: &mut Chunks,
-    ) -> Result<Option<Sent>> {
+    ) -> Result<Option<ProduceOutcome>> {
         let Some(end) = self.if_end.map(Offset) else { return Ok(None) };
         let log = self.log(client, channel, shape.partition).await?;
         let records = read_all(chunks, shape).await?;
@@ -58,7 +58,7 @@ impl Condition {
             Err(CliError::Client(error)) => summary.has_unknown = error.may_have_committed(),
             Err(_) => summary.has_unknown = true,
         }
-        Ok(Some(Sent { summary, failure: appended.err() }))
+        Ok(Some(ProduceOutcome { summary, failure: appended.err() }))
     }
 
     async fn log(self, client: &Client, channel: &str, partition: Option<u32>) -> Result<LogId> {

@@ -381,9 +381,9 @@ mod tests {
     }
 
     /// An input that returns one line and then blocks until it is dropped.
-    struct Slow(std::sync::mpsc::Receiver<()>, bool);
+    struct SlowInput(std::sync::mpsc::Receiver<()>, bool);
 
-    impl Read for Slow {
+    impl Read for SlowInput {
         fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
             if std::mem::replace(&mut self.1, true) {
                 return self.0.recv().map_or(Ok(0), |()| Ok(0));
@@ -395,7 +395,7 @@ mod tests {
     #[test]
     fn a_line_is_passed_on_when_no_more_input_is_available() {
         let (end, ended) = std::sync::mpsc::sync_channel(0);
-        let mut chunks = read_ahead(Lines::new(Slow(ended, false), Syntax::default()), 1_000).unwrap();
+        let mut chunks = read_ahead(Lines::new(SlowInput(ended, false), Syntax::default()), 1_000).unwrap();
         assert_eq!(chunks.blocking_recv().unwrap().unwrap().len(), 1);
         drop(end);
         assert!(chunks.blocking_recv().is_none());

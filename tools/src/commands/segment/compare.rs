@@ -5,12 +5,12 @@ use std::path::Path;
 
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
-use tidelog_engine::offline::{self, Comparison, FrameAt, LogFiles, Target};
+use tidelog_engine::offline::{self, Comparison, FrameLocation, LogFiles, Target};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::Offset;
 
 use super::find;
-use super::view::log_name;
+use super::view::{log_name, log_text};
 use crate::error::{CliError, Result};
 use crate::output::{Output, with};
 use crate::progress;
@@ -30,7 +30,6 @@ pub(crate) fn run(one: &Path, other: &Path, output: &Output) -> Result<()> {
     };
 
     for files in &one.logs {
-        let name = log_name(files.log, &files.dir);
         match counterpart(files, &one, &other) {
             Some(copy) => {
                 let found = offline::compare(&OsStorage, files, copy)?;
@@ -41,7 +40,7 @@ pub(crate) fn run(one: &Path, other: &Path, output: &Output) -> Result<()> {
 
                 let [own_range, other_range] = &found.ranges;
                 let unproven = [unproven(files, own_range), unproven(copy, other_range)];
-                lines.push(format!("log {name}: {}", text(&found)));
+                lines.push(format!("{}: {}", log_text(files.log, &files.dir), text(&found)));
                 lines.extend([files, copy].into_iter().zip(unproven).filter_map(|(side, offsets)| {
                     let [start, end] = offsets?;
                     Some(format!(
@@ -51,17 +50,21 @@ pub(crate) fn run(one: &Path, other: &Path, output: &Output) -> Result<()> {
                 }));
 
                 let shown = unproven.iter().any(Option::is_some).then(|| json!(unproven));
-                logs.push(with(json(&name, &found), "unproven", shown));
+                logs.push(with(json(&log_name(files.log, &files.dir), &found), "unproven", shown));
             }
-            None => only_in_one.push(name),
+            None => only_in_one.push(files),
         }
         bar.inc(1);
     }
 
     bar.finish_and_clear();
     let others = other.logs.iter().filter(|files| counterpart(files, &other, &one).is_none());
-    only_in_one.extend(others.map(|files| log_name(files.log, &files.dir)));
-    lines.extend(only_in_one.iter().map(|log| format!("log {log}: exists on one side only")));
+    only_in_one.extend(others);
+    for files in &only_in_one {
+        lines.push(format!("{}: exists on one side only", log_text(files.log, &files.dir)));
+    }
+
+    let only_in_one: Vec<String> = only_in_one.iter().map(|files| log_name(files.log, &files.dir)).collect();
     output.show(&lines.join("\n"), &json!({ "logs": logs, "only_in_one": only_in_one }));
 
     match (differ + only_in_one.len(), unknown) {
@@ -79,8 +82,8 @@ fn unproven(files: &LogFiles, range: &Range<Offset>) -> Option<[u64; 2]> {
 
 fn text(found: &Comparison) -> String {
     let Comparison { ranges: [one, other], equal_to, difference, reads, read_bytes } = found;
-    let frame = |frame: &FrameAt| {
-        let FrameAt { path, position, records, chain } = frame;
+    let frame = |frame: &FrameLocation| {
+        let FrameLocation { path, position, records, chain } = frame;
         let path = path.display();
         let Range { start, end } = records;
         format!("{path}: byte {position}, offsets {start}..{end}, chain {chain}")
@@ -105,7 +108,7 @@ fn text(found: &Comparison) -> String {
 
 fn json(log: &str, found: &Comparison) -> Value {
     let offsets = |range: &Range<Offset>| [range.start.get(), range.end.get()];
-    let frame = |frame: &FrameAt| {
+    let frame = |frame: &FrameLocation| {
         json!({
             "file": frame.path.display().to_string(),
             "position": frame.position.get(),

@@ -14,15 +14,15 @@ use serde::Serialize;
 use serde_json::json;
 use tidelog_engine::encryption::key_file::KeyFiles;
 use tidelog_engine::encryption::{ChannelKeys, KeyError, MasterKeys};
-use tidelog_engine::offline::{self, Dumped, Finding, LogFiles};
+use tidelog_engine::offline::{self, DumpItem, Finding, LogFiles};
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_operations::import::{Aborted, Fate};
+use tidelog_operations::import::{Fate, UncommittedTransactions};
 use tidelog_wire::batch::{AnyBatch, BatchLimits, StoredBatch};
 use tidelog_wire::ids::{Offset, Partition};
 use tidelog_wire::records::{Record, Records};
 
 use super::arguments::Dump;
-use super::view::{finding_json, finding_line, log_name};
+use super::view::{finding_json, finding_line, log_name, log_text};
 use super::{find, progress};
 use crate::commands::consume::format::RecordLine;
 use crate::error::{CliError, Result};
@@ -63,14 +63,14 @@ impl<'a> Keys<'a> {
 }
 
 /// The state of printing one log.
-struct Dumping<'a> {
+struct LogPrinter<'a> {
     out: BufWriter<io::StdoutLock<'a>>,
     files: &'a LogFiles,
     keys: Keys<'a>,
     /// Why the latest batch that stayed encrypted did so, and the offset after it.
     encrypted: Option<(KeyError, Offset)>,
     /// Read when the first transaction is found.
-    aborted: Option<Result<Aborted>>,
+    aborted: Option<Result<UncommittedTransactions>>,
     log: String,
     partition: Partition,
     wanted: Range<Offset>,
@@ -81,15 +81,15 @@ struct Dumping<'a> {
     bar: &'a ProgressBar,
 }
 
-impl Dumping<'_> {
-    fn take(&mut self, dumped: &Dumped<'_>) -> ControlFlow<()> {
+impl LogPrinter<'_> {
+    fn take(&mut self, dumped: &DumpItem<'_>) -> ControlFlow<()> {
         match dumped {
-            Dumped::Removed { .. } => {}
-            Dumped::Damage(finding) => {
+            DumpItem::Removed { .. } => {}
+            DumpItem::Damage(finding) => {
                 self.damaged += 1;
                 self.bar.suspend(|| print_damage(finding, self.as_json));
             }
-            Dumped::Batch { path, position, bytes, .. } => {
+            DumpItem::Batch { path, position, bytes, .. } => {
                 let printed = StoredBatch::parse(bytes.clone(), BatchLimits::CAP)
                     .map_err(|error| error.to_string())
                     .and_then(|batch| self.batch(&batch));
@@ -120,7 +120,8 @@ impl Dumping<'_> {
             let line = if self.as_json {
                 json!({ "encrypted": { "log": log, "offset": offset, "why": error.to_string() } }).to_string()
             } else {
-                format!("encrypted: log {log} from offset {offset}: {error}")
+                let log = log_text(self.files.log, &self.files.dir);
+                format!("encrypted: {log} from offset {offset}: {error}")
             };
             self.bar.suspend(|| eprintln!("{line}"));
         }
@@ -140,7 +141,9 @@ impl Dumping<'_> {
         if batch.is_transactional() && !batch.is_control() {
             let files = self.files;
             let from = batch.base_offset().unwrap_or_default();
-            let Ok(aborted) = self.aborted.get_or_insert_with(|| Ok(Aborted::find(&OsStorage, files, from)?))
+            let Ok(aborted) = self
+                .aborted
+                .get_or_insert_with(|| Ok(UncommittedTransactions::find(&OsStorage, files, from)?))
             else {
                 return Ok(ControlFlow::Break(()));
             };
@@ -198,7 +201,7 @@ pub(crate) fn run(dump: &Dump, output: &Output) -> Result<()> {
 
     for files in &target.logs {
         let (ranges, error) = of_log(dump, files, &masters, output.is_json(), &bar)?;
-        damaged = damaged + ranges;
+        damaged += ranges;
         encrypted = encrypted.or(error);
     }
 
@@ -228,7 +231,7 @@ fn of_log(
     bar: &ProgressBar,
 ) -> Result<(usize, Option<KeyError>)> {
     let wanted = Offset(dump.from)..Offset(u64::MAX);
-    let mut dumping = Dumping {
+    let mut dumping = LogPrinter {
         out: BufWriter::new(io::stdout().lock()),
         files,
         keys: Keys::of(files, masters)?,
@@ -245,7 +248,7 @@ fn of_log(
     };
 
     if dumping.left > 0 {
-        let out = &mut |dumped: Dumped<'_>| dumping.take(&dumped);
+        let out = &mut |dumped: DumpItem<'_>| dumping.take(&dumped);
         offline::dump(&OsStorage, files, &wanted, &mut |bytes| bar.inc(bytes), out)?;
     }
 

@@ -6,7 +6,7 @@ use tidelog_engine::offline::{self, Durability, LogFiles, Target};
 use tidelog_engine::storage::os::OsStorage;
 
 use super::arguments::Paths;
-use super::view::log_name;
+use super::view::{log_name, log_text};
 use super::{find, progress};
 use crate::error::Result;
 use crate::output::{Output, or_dash, row, table, with};
@@ -46,22 +46,23 @@ fn inspected(target: &Target, bar: &ProgressBar) -> Result<(String, Value)> {
         let logs = checkpoint.logs.len();
         let index = checkpoint.applied.index.get();
         let term = checkpoint.applied.term.get();
-        lines.push(format!("group {group}: checkpoint at entry {index} of term {term}, {logs} logs"));
+        lines.push(format!("raft group {group}: checkpoint at entry {index} of term {term}, {logs} logs"));
         checkpoints.push(json!({ "group": group, "index": index, "term": term, "logs": logs }));
     }
 
     for files in &target.logs {
         let name = log_name(files.log, &files.dir);
+        let title = log_text(files.log, &files.dir);
         let known = match &files.known {
             Durability::Checkpoint { state, .. } => {
                 let start = state.start.get();
                 let end = state.end.get();
                 let chain = state.chain.to_string();
-                lines.push(format!("log {name}: checkpoint has offsets {start}..{end}, chain {chain}"));
+                lines.push(format!("{title}: checkpoint has offsets {start}..{end}, chain {chain}"));
                 Some((start, end, chain))
             }
             Durability::Nothing | Durability::Unnamed => {
-                lines.push(format!("log {name}"));
+                lines.push(title);
                 None
             }
         };

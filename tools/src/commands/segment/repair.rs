@@ -15,7 +15,7 @@ use super::view::{finding_json, finding_line};
 use super::{find, progress};
 use crate::error::{CliError, Result};
 use crate::output::{Output, with};
-use crate::owners::KeepOwner;
+use crate::owners::OwnerKeepingStorage;
 use crate::times::now;
 
 /// A step of the plan, as text and as JSON.
@@ -120,15 +120,21 @@ fn planned(
     progress: &mut dyn FnMut(u64),
 ) -> Result<(Plan, Vec<PathBuf>)> {
     if asked.apply {
-        let done = repair(&KeepOwner, &target.path, from.map(|from| from.path.as_path()), now(), progress)?;
+        let done = repair(
+            &OwnerKeepingStorage,
+            &target.path,
+            from.map(|from| from.path.as_path()),
+            now(),
+            progress,
+        )?;
         // Verify again to find the remaining damage, instead of using the plan.
-        let target = offline::find(&KeepOwner, path_after(&done.plan, &target.path))?;
-        let verified = offline::verify(&KeepOwner, &target, progress);
+        let target = offline::find(&OwnerKeepingStorage, path_after(&done.plan, &target.path))?;
+        let verified = offline::verify(&OwnerKeepingStorage, &target, progress);
         let is_undecided = |finding: &Finding| finding.why.is_undecided();
         let undecided = done.plan.left.into_iter().filter(is_undecided);
         let plan =
             Plan { steps: done.plan.steps, left: verified.damage.into_iter().chain(undecided).collect() };
         return Ok((plan, done.backups));
     }
-    Ok((plan(&KeepOwner, target, from, progress), Vec::new()))
+    Ok((plan(&OwnerKeepingStorage, target, from, progress), Vec::new()))
 }

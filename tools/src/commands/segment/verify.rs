@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 use tidelog_engine::encryption::{KeyError, KeyId};
-use tidelog_engine::offline::{self, Dumped, Finding, LogFiles, Unjudged};
+use tidelog_engine::offline::{self, DumpItem, Finding, LogFiles, UnjudgedLog};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::unsafe_recovery::dropped::take_dropped;
@@ -22,8 +22,8 @@ use crate::output::Output;
 /// The keys that batches name, beginning at `from`. `then` says whether to go on after a batch.
 fn named_keys(log: &LogFiles, from: Offset, then: ControlFlow<()>) -> BTreeSet<KeyId> {
     let mut named = BTreeSet::new();
-    let out = &mut |dumped: Dumped<'_>| {
-        let Dumped::Batch { bytes, .. } = &dumped else { return ControlFlow::Continue(()) };
+    let out = &mut |dumped: DumpItem<'_>| {
+        let DumpItem::Batch { bytes, .. } = &dumped else { return ControlFlow::Continue(()) };
         named.extend(key_id(bytes));
         then
     };
@@ -84,8 +84,8 @@ pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
     lines.extend(below.iter().map(|one| format!("{} (below the log start, not damage)", finding_line(one))));
     lines
         .extend(dropped.iter().map(|one| format!("{} (dropped as obsolete, not damage)", finding_line(one))));
-    lines.extend(unjudged.iter().map(|Unjudged { path, log, what }| {
-        let log = log.map_or_else(String::new, |log| format!("log {log}, "));
+    lines.extend(unjudged.iter().map(|UnjudgedLog { path, log, what }| {
+        let log = log.map_or_else(String::new, |log| format!("{log:#}, "));
         format!("not judged: {log}{}: {what}", path.display())
     }));
 
@@ -100,7 +100,7 @@ pub(crate) fn run(paths: &Paths, output: &Output) -> Result<()> {
     });
 
     let all = |found: &[Finding]| found.iter().map(finding_json).collect::<Vec<_>>();
-    let not_judged = unjudged.iter().map(|Unjudged { path, log, what }| {
+    let not_judged = unjudged.iter().map(|UnjudgedLog { path, log, what }| {
         let path = path.display().to_string();
         let log = log.map(|log| log.to_string());
         json!({ "path": path, "log": log, "why": what.to_string() })

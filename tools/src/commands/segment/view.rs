@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tidelog_engine::offline::{Finding, Label};
 use tidelog_wire::ids::{LogId, Offset};
 
+use crate::log_names::on_disk;
 use crate::output::with;
 
 /// A damaged range as JSON, in the format that all commands share. `offsets` is `null` if no record is
@@ -32,9 +33,14 @@ pub(crate) fn finding_line(finding: &Finding) -> String {
     format!("{}: bytes {}..{}, {lost}: {why}", path.display(), bytes.start, bytes.end)
 }
 
-/// The name of a log, such as `7/3`, or its directory if its id is unknown.
+/// The name of a log in JSON, such as `7/3`, or its directory if its id is unknown.
 pub(crate) fn log_name(log: Option<LogId>, dir: &Path) -> String {
     log.map_or_else(|| dir.display().to_string(), |log| log.to_string())
+}
+
+/// The same for people.
+pub(crate) fn log_text(log: Option<LogId>, dir: &Path) -> String {
+    log.map_or_else(|| format!("the log in {}", dir.display()), |log| on_disk(&log.to_string()))
 }
 
 /// A short description of a part.

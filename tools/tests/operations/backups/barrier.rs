@@ -1,4 +1,4 @@
-//! docs/operations/archive.md: a backup is a consistent point, and waits for nothing that it does not need.
+//! docs/reference/backups.md: a backup is a consistent point, and waits for nothing that it does not need.
 
 use std::os::unix::fs::FileExt as _;
 

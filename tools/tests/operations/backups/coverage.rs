@@ -1,4 +1,4 @@
-//! docs/operations/archive.md: how far a restore covers each partition, and backups by schedule.
+//! docs/reference/restore.md: how far a restore covers each partition, and backups by schedule.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! docs/operations/archive.md: a restore returns the whole state of work queues, and they read from the archive.
+//! docs/reference/restore.md: a restore returns the whole state of work queues, and they read from the archive.
 
 use std::path::Path;
 use std::time::Duration;

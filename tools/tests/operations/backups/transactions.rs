@@ -1,4 +1,4 @@
-//! docs/operations/archive.md: a restore leaves no transaction open, and shows no aborted record.
+//! docs/reference/restore.md: a restore leaves no transaction open, and shows no aborted record.
 
 use serde_json::{Value, json};
 use tidelog_client::{BackupProgress, BackupStep, Client, ClientOptions, Profile};
@@ -6,7 +6,7 @@ use tidelog_messages::kafka::{self, ErrorCode, Request, Response};
 use tidelog_messages::protocol::BarrierStep;
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use super::barrier::take_step;
 use super::{archived_cluster, incomplete, objects};
@@ -55,7 +55,7 @@ impl Producer {
 
     fn write(&mut self, partition: u8, value: &str) -> &mut Self {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-        assert_eq!(builder.push(TimestampMs(1), None, Some(value.as_bytes()), &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(TimestampMs(1), None, Some(value.as_bytes()), &[]), Ok(PushOutcome::Taken));
         let next = &mut self.sequences[usize::from(partition)];
         let stamp = ProducerStamp { id: ProducerId(self.run.0), epoch: self.run.1, first_sequence: *next };
         *next += 1;

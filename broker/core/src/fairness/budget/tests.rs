@@ -22,7 +22,7 @@ async fn each_principal_leaves_a_quarter_and_is_named_while_it_holds_its_share()
     assert_eq!(budget.recently_refused(), None, "a peak is normal");
 
     tokio::time::advance(HELD_MIN).await;
-    assert_eq!(budget.recently_refused(), Some(InUse { owner: Some(user("eve")), used: 769, max: 588 }));
+    assert_eq!(budget.recently_refused(), Some(LimitUsage { owner: Some(user("eve")), used: 769, max: 588 }));
     drop((eve, bob, carol));
     assert_eq!(budget.recently_refused(), None);
     let state = budget.state.lock();
@@ -34,7 +34,7 @@ async fn what_is_stored_and_what_is_about_to_be_stored_count_together() {
     let budget = Budget::new(100, Effects::paused().clock);
     let eve = user("eve");
     let far = budget.admit(&eve, 5, 70, || unreachable!("far from the limit, nothing is counted"));
-    let stored = || Stored { own: 70, all: 70 };
+    let stored = || StoredAmount { own: 70, all: 70 };
     assert_eq!(budget.admit(&eve, 1, 70, stored).unwrap_err().used, 76);
     assert!(budget.admit(&eve, 1, 70, || unreachable!("it was counted a moment ago")).is_err());
 
@@ -42,7 +42,7 @@ async fn what_is_stored_and_what_is_about_to_be_stored_count_together() {
     assert!(budget.recently_refused().is_some());
     tokio::time::advance(REPORTED).await;
     assert_eq!(budget.recently_refused(), None);
-    assert!(budget.admit(&user("bob"), 20, 70, || Stored { own: 0, all: 70 }).is_ok());
+    assert!(budget.admit(&user("bob"), 20, 70, || StoredAmount { own: 0, all: 70 }).is_ok());
 }
 
 /// Regression: after a request that only validated, its partitions counted for another second.
@@ -50,7 +50,7 @@ async fn what_is_stored_and_what_is_about_to_be_stored_count_together() {
 async fn what_was_never_stored_does_not_count_after_a_refusal() {
     let budget = Budget::new(100, Effects::paused().clock);
     let eve = user("eve");
-    let admit = |amount| budget.admit(&eve, amount, 100, || Stored { own: 10, all: 10 });
+    let admit = |amount| budget.admit(&eve, amount, 100, || StoredAmount { own: 10, all: 10 });
     let validated = admit(60).unwrap();
     assert_eq!(admit(10).unwrap_err().used, 80);
     drop(validated);
@@ -74,7 +74,10 @@ async fn a_principal_is_named_if_it_fills_a_queue_again_and_again() {
 
     for pause in [PEAK_PAUSE_MAX, REPORTED / 2] {
         burst(pause).await;
-        assert_eq!(budget.recently_refused(), Some(InUse { owner: Some(eve.clone()), used: 76, max: 75 }));
+        assert_eq!(
+            budget.recently_refused(),
+            Some(LimitUsage { owner: Some(eve.clone()), used: 76, max: 75 })
+        );
     }
 }
 
@@ -89,5 +92,5 @@ async fn the_principal_that_fills_a_queue_is_named_and_not_its_victim() {
         budget.enqueue(&bob, 1, 100).unwrap_err();
         tokio::time::advance(PEAK).await;
     }
-    assert_eq!(budget.recently_refused(), Some(InUse { owner: Some(eve), used: 401, max: 63 }));
+    assert_eq!(budget.recently_refused(), Some(LimitUsage { owner: Some(eve), used: 401, max: 63 }));
 }

@@ -1,9 +1,12 @@
-//! Decides which member reads which partition.
+//! With the consumer protocol ([KIP-848]), the coordinator must decide which member of a consumer group reads
+//! which partition. An *assignor* makes that decision. The members choose between two:
 //!
 //! | assignor | result |
 //! |---|---|
 //! | `uniform` | Members have equal shares, and as few partitions as possible move. The default |
 //! | `range` | Each topic is cut into ranges. Partitions with the same number go to the same member, if the topics have the same size and the same members |
+//!
+//! [KIP-848]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-848%3A+The+Next+Generation+of+the+Consumer+Rebalance+Protocol
 
 use std::collections::BTreeSet;
 
@@ -18,7 +21,7 @@ const ROUNDS_MAX: usize = 4;
 /// with different subscriptions may be less equal.
 const STEPS_MAX: usize = 4_000_000;
 
-/// Kafka has the same two.
+/// A rule that divides partitions among members. Kafka has the same two assignors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::groups) enum Assignor {
     #[default]
@@ -52,10 +55,27 @@ impl Assignor {
 
     /// Returns the partitions of each member. Every partition that a member wants is assigned.
     pub(super) fn assign(self, plan: &Plan<'_>) -> Vec<BTreeSet<LogId>> {
-        match self {
+        debug_assert!(
+            plan.topics.is_sorted_by_key(|topic| topic.generation),
+            "a plan has its topics in order"
+        );
+
+        let shares = match self {
             Self::Uniform => uniform(plan),
             Self::Range => range(plan),
-        }
+        };
+        debug_assert_eq!(
+            shares.iter().flatten().collect::<BTreeSet<_>>().len(),
+            shares.iter().map(BTreeSet::len).sum::<usize>(),
+            "no partition is in the targets of two members"
+        );
+        debug_assert!(
+            shares.iter().zip(&plan.members).all(|(share, (subscription, _))| {
+                share.iter().all(|log| plan.includes(*subscription, *log))
+            }),
+            "a member gets only partitions that exist, and to which it subscribes"
+        );
+        shares
     }
 }
 

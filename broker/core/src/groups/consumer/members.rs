@@ -1,11 +1,14 @@
-//! One member of a consumer protocol group: its subscription, and its partitions.
+//! With the consumer protocol, a partition may move only after its old member has released it. So the
+//! coordinator keeps three sets for each member: the partitions that it may read, the partitions that it must
+//! release, and its *target*: the partitions that it will have once the rebalance is over. This module has
+//! these sets and the subscription of one member.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidelog_engine::seeded;
 use tidelog_messages::access::{Attributes, Principal};
-use tidelog_state::groups::Opaque;
+use tidelog_state::groups::OpaqueBytes;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::LogId;
 
@@ -50,7 +53,7 @@ pub(in crate::groups) struct ConsumerMember {
 
 fn decode_reader(from: &mut FieldReader<'_>) -> Result<(Principal, Attributes), MalformedField> {
     let principal = match from.get::<u8>("reader")? {
-        0 => from.get::<Opaque>("reader").map(|_| Principal::Anonymous)?,
+        0 => from.get::<OpaqueBytes>("reader").map(|_| Principal::Anonymous)?,
         1 => Principal::Client(text_of(from.get("reader")?)?),
         2 => Principal::User(text_of(from.get("reader")?)?),
         WITH_ATTRIBUTES => return from.get("reader"),
@@ -96,7 +99,7 @@ impl ConsumerMember {
         from: &mut FieldReader<'_>,
     ) -> Result<Self, MalformedField> {
         let mut member = Self {
-            instance_id: from.get::<Option<Opaque>>("instance_id")?.map(text_of).transpose()?,
+            instance_id: from.get::<Option<OpaqueBytes>>("instance_id")?.map(text_of).transpose()?,
             client_id: text_of(from.get("client_id")?)?,
             client_host: text_of(from.get("client_host")?)?,
             names: from.list("names", ANY)?.into_iter().map(text_of).collect::<Result<_, _>>()?,
@@ -188,6 +191,11 @@ impl ConsumerMember {
                 }
             }
         }
+
+        debug_assert!(
+            self.assigned.is_subset(&self.target),
+            "a member may read only partitions of its target"
+        );
         has_changed
     }
 

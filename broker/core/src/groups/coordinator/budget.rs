@@ -1,8 +1,11 @@
-//! A principal's share of the consumer groups, their offsets and their members.
+//! One principal must not use up the space for consumer groups, their offsets and their members. So each
+//! principal (the identity of a client), except an administrator, gets a share.
 //!
-//! Groups have no owner. So a group counts for each principal that may `read` it. That needs no state, and the next
-//! coordinator counts alike. A client at its share gets the errors of the limits themselves. Its heartbeats go on, and so do
-//! rebalances of the same members, and commits that replace offsets.
+//! Consumer groups have no owner, so a group counts for each principal that may `read` it. This rule needs no
+//! state, and the next coordinator gets the same count.
+//!
+//! A client that has used up its share gets the same errors as if the whole space were full. It can still
+//! send heartbeats, rebalance with the same members, and commit offsets that replace older offsets.
 
 use std::sync::Arc;
 
@@ -56,7 +59,7 @@ impl ConsumerGroups<'_> {
         self.admit_to(budget, catalogue.claim(name).is_none().into(), all, names)
     }
 
-    /// Checks that the client may use the group `name`, which may be a new one.
+    /// Checks that the client may use the consumer group `name`, which may be a new one.
     pub(super) fn admit_group(
         self,
         state: &ConsumerState,
@@ -71,7 +74,7 @@ impl ConsumerGroups<'_> {
         self.admit_to(&self.shared.budgets.groups, is_new.into(), at_most, groups.map(|name| (name, 1)))
     }
 
-    /// Checks that the client may store the offsets of `command`, and their group.
+    /// Checks that the client may store the offsets of `command`, and their consumer group.
     pub(super) fn admit_offsets(
         self,
         state: &ConsumerState,
@@ -100,7 +103,7 @@ impl ConsumerGroups<'_> {
         self.admit_to(&self.shared.budgets.member_bytes, wide(bytes), wide(shard.bytes()), shard.sizes())
     }
 
-    /// Checks that they may send `bytes` more to a node with these `shards`.
+    /// Checks that the members of the client may send `bytes` more to a node with these `shards`.
     pub(super) fn admit_members_of_node<'a>(
         self,
         shards: impl Iterator<Item = &'a Shard> + Clone,
@@ -111,7 +114,7 @@ impl ConsumerGroups<'_> {
         self.admit_to(budget, wide(bytes), wide(all), shards.flat_map(Shard::sizes))
     }
 
-    /// `sizes` has what each group uses of the budget, and their sum is not above `at_most`.
+    /// `sizes` has what each consumer group uses of the budget, and their sum is not above `at_most`.
     fn admit_to<'a>(
         self,
         budget: &Arc<Budget>,

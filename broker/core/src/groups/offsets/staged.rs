@@ -1,11 +1,17 @@
-//! Offsets in transactions: they are *staged* until their transaction ends.
+//! An application that reads and writes in one transaction must commit its offsets together with its records
+//! ([KIP-98]). So such offsets are *staged*: they are stored, but count only once their transaction commits.
 //!
-//! 1. The coordinator of the group gets a permit from the transaction coordinator of the transaction.
-//! 2. It checks the member and proposes the offsets under one lock, as for a plain commit. So the entry comes before that
-//!    of any rebalance which removes the member, and the next owner of a partition finds the staged offset.
-//! 3. That owner asks for stable offsets, and waits until the transaction has ended.
+//! 1. The coordinator of the consumer group gets a *permit* from the transaction coordinator: the
+//!    confirmation that the transaction is open and includes this consumer group.
+//! 2. It checks the member and proposes the offsets under one lock, as for a plain commit. So the entry
+//!    precedes the entry of any rebalance that removes the member, and the next owner of a partition finds
+//!    the staged offset.
+//! 3. That owner asks for *stable* offsets, which no open transaction can change. The request waits up to 2 s
+//!    for the end of the transaction. After that, the client gets an error and asks again.
 //!
 //! Not here: the end of the transaction, which commits or drops the offsets (`crate::transactions`).
+//!
+//! [KIP-98]: https://cwiki.apache.org/confluence/display/KAFKA/KIP-98+-+Exactly+Once+Delivery+and+Transactional+Messaging
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,12 +23,12 @@ use tidelog_messages::kafka::{
 };
 use tidelog_state::command::{LOGS_PER_ENTRY_MAX, MetaCommand};
 use tidelog_state::groups::{ConsumerCommand, ConsumerGroup};
-use tidelog_state::transactions::{Joined, TransactionRefusal};
+use tidelog_state::transactions::{TransactionRefusal, TransactionScope};
 use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
 
 use super::{Offsets, fail_accepted};
 use crate::error::{BrokerError, not_ready};
-use crate::groups::coordinator::{Located, Missing};
+use crate::groups::coordinator::{LocatedGroup, MissingGroupPolicy};
 use crate::groups::group::Group;
 use crate::groups::messages::Sender;
 use crate::groups::{ConsumerGroups, positions};
@@ -33,8 +39,9 @@ use crate::transactions::{Protocol, TransactionSession};
 const STABLE_WAIT: Duration = Duration::from_secs(2);
 
 impl ConsumerGroups<'_> {
-    /// Adds the group `name` to the transaction of an old client. Claims a new name first, so that no new raft group becomes
-    /// its coordinator before the offsets arrive. The request can be repeated after any error.
+    /// Adds the consumer group `name` to the transaction of an old client. Claims a new name first, so that
+    /// no new raft group becomes its coordinator before the offsets arrive. The request can be repeated after
+    /// any error.
     pub async fn add_to_transaction(
         self,
         session: &TransactionSession,
@@ -74,7 +81,7 @@ impl ConsumerGroups<'_> {
         let sender = Sender { member_id: request.member_id, instance_id: request.group_instance_id };
         let located = async {
             self.transactions().check_transaction(Operation::Write, id).map_err(code_of)?;
-            let missing = if epoch < 0 { Missing::Create } else { Missing::Leave };
+            let missing = if epoch < 0 { MissingGroupPolicy::Create } else { MissingGroupPolicy::Leave };
             self.locate(Operation::Read, &request.group_id, missing).await?.with_current_topics().await
         };
         let located = located.await;
@@ -107,7 +114,7 @@ impl ConsumerGroups<'_> {
 
     async fn stage(
         self,
-        located: Located<'_>,
+        located: LocatedGroup<'_>,
         session: &TransactionSession,
         writer: Writer<'_>,
         sender: &Sender,
@@ -116,8 +123,10 @@ impl ConsumerGroups<'_> {
     ) -> Result<(), ErrorCode> {
         let coordinator =
             self.transactions().check_transaction(Operation::Write, writer.id).map_err(code_of)?;
-        let wanted =
-            Joined { consumers: [(located.name.to_owned(), located.group)].into(), ..Joined::default() };
+        let wanted = TransactionScope {
+            consumers: [(located.name.to_owned(), located.group)].into(),
+            ..TransactionScope::default()
+        };
         let shares = self.transactions().admit_write(coordinator, writer.producer.id, &wanted);
         let _shares = shares.map_err(code_of)?;
         let permit =
@@ -150,9 +159,9 @@ impl ConsumerGroups<'_> {
     }
 }
 
-/// Removes the offsets of deleted topics that are not needed any more. A plain commit does that, but a group may never
-/// send one.
-async fn remove_outdated(located: Located<'_>) -> Result<(), ErrorCode> {
+/// Removes the offsets of deleted topics that are not needed any more. A plain commit does that, but a
+/// consumer group may never send one.
+async fn remove_outdated(located: LocatedGroup<'_>) -> Result<(), ErrorCode> {
     let outdated = |stored: Option<&ConsumerGroup>| {
         let stored = stored?;
         let replaced = stored.offsets.keys().copied().collect();

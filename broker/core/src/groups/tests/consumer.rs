@@ -11,7 +11,7 @@ use super::{LIMITS, fail_over, join, sender};
 use crate::groups::consumer::ConsumerProtocolGroup;
 use crate::groups::consumer::assignors::Assignor;
 use crate::groups::group::Group;
-use crate::groups::messages::{Answers, Heard, Heartbeat};
+use crate::groups::messages::{Answers, Heartbeat, HeartbeatAnswer};
 use crate::groups::patterns::Pattern;
 use crate::groups::positions::Topic;
 
@@ -50,10 +50,15 @@ fn owning(id: &str, epoch: i32, owned: &[u32]) -> Heartbeat {
     Heartbeat { owned: Some(logs(owned)), ..unchanged(id, epoch) }
 }
 
-fn heard(id: &str, epoch: i32, next_after: u64, assignment: Option<&[u32]>) -> Result<Heard, ErrorCode> {
+fn heard(
+    id: &str,
+    epoch: i32,
+    next_after: u64,
+    assignment: Option<&[u32]>,
+) -> Result<HeartbeatAnswer, ErrorCode> {
     let member_id = id.to_owned();
     let next_after = Duration::from_secs(next_after);
-    Ok(Heard { member_id, epoch, next_after, assignment: assignment.map(logs) })
+    Ok(HeartbeatAnswer { member_id, epoch, next_after, assignment: assignment.map(logs) })
 }
 
 /// A group whose only member `a` has all partitions in epoch 2.

@@ -13,10 +13,10 @@ use tidelog_wire::ids::{Generation, LogId};
 
 use super::{LIMITS, save, sender};
 use crate::groups::group::Group;
-use crate::groups::messages::{Heard, Heartbeat};
+use crate::groups::messages::{Heartbeat, HeartbeatAnswer};
 use crate::groups::patterns::Pattern;
 use crate::groups::positions::Topic;
-use crate::groups::stored::Unsaved;
+use crate::groups::stored::UnsavedChanges;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    fn send(&mut self, client: usize, epoch: i32) -> Result<Heard, ErrorCode> {
+    fn send(&mut self, client: usize, epoch: i32) -> Result<HeartbeatAnswer, ErrorCode> {
         let sending = &mut self.clients[client];
         if sending.epoch == 0 && epoch == 0 && sending.id.is_empty() {
             self.ids += 1;
@@ -194,7 +194,7 @@ impl World {
     fn check(&mut self) {
         if self.group.members() > 0 {
             let mut whole = Membership::default();
-            *self.group.unsaved() = Unsaved::Everything;
+            *self.group.unsaved() = UnsavedChanges::Everything;
             save(&mut self.group, &mut whole);
             assert_eq!(self.stored.members, whole.members, "the writes have every change");
         }

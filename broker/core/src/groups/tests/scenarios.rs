@@ -9,7 +9,7 @@ use tidelog_messages::kafka::{ErrorCode, JoinGroupResponse};
 use super::{LIMITS, fail_over, join, sender};
 use crate::groups::classic::ClassicGroup;
 use crate::groups::group::Group;
-use crate::groups::messages::{Answers, Join, Reply, Sender, Sync, Ticket, not_joined};
+use crate::groups::messages::{Answers, JoinRequest, Reply, Sender, SyncRequest, Ticket, not_joined};
 use crate::groups::state::GroupState;
 
 const fn ms(millis: u64) -> Duration {
@@ -37,9 +37,9 @@ fn synced(out: &mut Answers) -> Vec<(Ticket, Result<Bytes, ErrorCode>)> {
     out.drain(..).map(synced).collect()
 }
 
-fn sync(sender: Sender, epoch: i32, assignments: &[(&str, &'static str)]) -> Sync {
+fn sync(sender: Sender, epoch: i32, assignments: &[(&str, &'static str)]) -> SyncRequest {
     let assignments = assignments.iter().map(|(id, partitions)| ((*id).to_owned(), Bytes::from(*partitions)));
-    Sync { sender, epoch, assignments: assignments.collect(), ..Sync::default() }
+    SyncRequest { sender, epoch, assignments: assignments.collect(), ..SyncRequest::default() }
 }
 
 /// A group with the members `a` and `b` in epoch 1. `b` is static.
@@ -165,13 +165,13 @@ fn a_static_member_restarts_without_a_rebalance() {
 fn a_member_without_a_common_assignor_is_refused() {
     let mut group = stable();
     let mut out = Answers::new();
-    let other = Join {
+    let other = JoinRequest {
         protocols: vec![("RoundRobinAssigner".to_owned(), Bytes::new())],
         ..join(sender("", None), "c")
     };
     group.join(ms(1_000), 5, other, &mut out);
 
-    let connect = Join { protocol_type: "connect".to_owned(), ..join(sender("", None), "c") };
+    let connect = JoinRequest { protocol_type: "connect".to_owned(), ..join(sender("", None), "c") };
     group.join(ms(1_000), 6, connect, &mut out);
     let refused = Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     assert_eq!(joined(&mut out), [(5, refused.clone()), (6, refused)]);
@@ -185,7 +185,7 @@ fn the_assignor_that_most_members_prefer_is_chosen() {
     for (ticket, protocols) in [(1, ["sticky", "range"]), (2, ["range", "sticky"]), (3, ["range", "sticky"])]
     {
         let protocols = protocols.map(|name| (name.to_owned(), Bytes::new())).to_vec();
-        let join = Join { protocols, ..join(sender("", None), &format!("m{ticket}")) };
+        let join = JoinRequest { protocols, ..join(sender("", None), &format!("m{ticket}")) };
         group.join(ms(0), ticket, join, &mut out);
     }
 
@@ -202,7 +202,7 @@ fn the_assignor_that_most_members_prefer_is_chosen() {
 fn a_new_member_joins_with_the_id_that_it_was_given() {
     let mut group = ClassicGroup::new(LIMITS, 0);
     let mut out = Answers::new();
-    let first = |id: &str| Join { id_required: true, ..join(sender(id, None), "a") };
+    let first = |id: &str| JoinRequest { id_required: true, ..join(sender(id, None), "a") };
     group.join(ms(0), 1, first(""), &mut out);
 
     let required = not_joined(ErrorCode::MEMBER_ID_REQUIRED, "a".to_owned());

@@ -11,7 +11,7 @@ use tidelog_testkit::sized;
 
 use super::{LIMITS, join, save, sender};
 use crate::groups::group::Group;
-use crate::groups::messages::{Answers, Reply, Sender, Sync, Ticket};
+use crate::groups::messages::{Answers, Reply, Sender, SyncRequest, Ticket};
 use crate::groups::state::GroupState;
 
 const PARTITIONS: u8 = 8;
@@ -128,7 +128,7 @@ impl World {
                     (id.clone(), Bytes::from(partitions.collect::<Vec<u8>>()))
                 };
                 let assignments = members.iter().enumerate().map(share).collect();
-                let sync = Sync { sender, epoch, assignments, ..Sync::default() };
+                let sync = SyncRequest { sender, epoch, assignments, ..SyncRequest::default() };
                 self.group.classic().unwrap().sync(self.now, ticket, sync, &mut out);
             }
             Step::Heartbeat(client) => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidelog_messages::kafka::ErrorCode;
-use tidelog_state::groups::{MEMBERSHIP_BYTES_MAX, Membership, Opaque};
+use tidelog_state::groups::{MEMBERSHIP_BYTES_MAX, Membership, OpaqueBytes};
 
 use super::{LIMITS, join, sender};
 use crate::groups::messages::{Reply, Ticket};
@@ -113,8 +113,8 @@ fn a_write_that_keeps_failing_is_repeated_less_often() {
 
 #[test]
 fn members_that_cannot_be_read_join_again() {
-    let members = [("a".to_owned(), Opaque::default())].into();
-    let stored = Membership { epoch: 7, state: Opaque("junk".into()), members };
+    let members = [("a".to_owned(), OpaqueBytes::default())].into();
+    let stored = Membership { epoch: 7, state: OpaqueBytes("junk".into()), members };
     let mut out = Output::default();
     let shard = Shard::load(LIMITS, NOW, [("billing", &stored)].into_iter(), &mut out);
     assert_eq!(shard.group("billing").unwrap().members(), 0);

@@ -1,7 +1,10 @@
-//! Observes splits and moves over time, and answers the requests about the balance.
+//! A *split* gives logs of a raft group to a new raft group, and a *move* puts a replica on another node.
+//! Either is stuck only if it makes no progress for some time, but the replicated metadata stores no times for
+//! them. So this module observes splits and moves over time. It also answers the requests about the balance.
 //!
-//! The catalogue has no times. So each node remembers which groups are new, and the leader of the meta group since when a
-//! change has made no progress. A new leader begins to count again, which only delays a finding.
+//! Each node remembers which raft groups are new, so that the health check does not report them as leaderless
+//! while they start. The leader of the meta group remembers since when a change has made no progress. A new
+//! leader begins to count again, which only delays the report of a stuck change.
 //!
 //! Not here: the plan (`cluster`), and the words of the findings (`findings`).
 

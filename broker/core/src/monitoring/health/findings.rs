@@ -1,30 +1,35 @@
-//! The rules that turn a [`Survey`] into findings, and the verdict that follows from them.
+//! An operator needs to know what is wrong, what is at risk, and what to do next. These rules turn a
+//! [`Survey`] (the state of all nodes and raft groups) into *findings*, each of which answers these three
+//! questions. The worst finding decides the *verdict*, which is the health of the cluster in one word.
 //!
 //! | file | findings about |
 //! |---|---|
 //! | `nodes` | members that do not answer, broken links, clocks, removals |
 //! | `links` | links that lose packets or are slow; small socket buffers |
-//! | `directories` | members that run without their volume, or with a retired one |
-//! | `replicas` | groups without a leader or with too few copies |
+//! | `directories` | members that run without their volume, or with a data directory that the cluster has replaced |
+//! | `replicas` | raft groups without a leader or with too few copies |
 //! | `losses` | damaged ranges, and records that are gone |
 //! | `resources` | disks, certificates, the archive, limits |
 //! | `tasks` | threads and background tasks without progress |
 //! | `tokens` | the keys of the OIDC provider |
 //! | `transactions` | open transactions that hold partitions back |
 //! | `queues` | work queues that cannot go on, have dead letters or have lost jobs |
-//! | `mirrors` | copies that are halted, unproven or behind; sources that were written after a promotion |
+//! | `mirrors` | copies of another cluster's topics that have stopped, lag or may have missed a tombstone; source topics that got records after their copies became writable |
 //! | `keys` | missing master keys, records that do not decrypt, stuck changes of keys |
 //! | `settings` | nodes that disagree about settings or administrators, or cannot use the settings |
-//! | `zones` | groups that need one zone |
+//! | `zones` | raft groups that lose their majority if one zone fails |
 //! | `balance` | stuck splits and moves, uneven load, drained nodes |
 //!
-//! A cause and its consequence are two findings. Only the cause has a step that acts, and the consequence waits for
-//! it. No command to paste deletes records. That is a task for a person, and begins with a copy.
+//! A cause and its consequence are two findings. Only the cause has a step that acts. The step of the
+//! consequence is to wait for the cause. A next step is a command to run, a task for a person, or something to
+//! wait for. No command to run deletes records. A step that may delete records is always a task for a person.
 //!
-//! A finding states only its own risk. None says that no record is lost, because no node sees the disk of a missing one.
+//! A finding states only its own risk. No finding says that no record is lost, because no node can see the
+//! disk of a missing node.
 //!
-//! Scripts wait for a healthy verdict before they restart the next node. So whatever a tenant can cause alone is only a
-//! [notice](draft::NOTICE).
+//! Scripts wait for a healthy verdict before they restart the next node, and a *tenant*, a client that may not
+//! alter the cluster, must not be able to block them. So a problem that a tenant can cause alone is only a
+//! [notice](draft::NOTICE): it is shown, but the verdict stays healthy.
 
 mod balance;
 mod directories;
@@ -117,8 +122,8 @@ pub(super) fn blame_retired_directory(health: &mut Health) {
     health.findings = vec![found];
 }
 
-/// A group is served while a majority of its voters runs. A record is acknowledged when a majority has it, so the
-/// newest ones are on no more disks than that. A damaged range is on fewer.
+/// A raft group is served while a majority of its voters runs. A record is acknowledged when a majority has it,
+/// so the newest ones are on no more disks than that. A damaged range is on fewer.
 fn loss_budget(survey: &Survey<'_>) -> LossBudget {
     let majority = |group: &GroupHealth| group.voters.len() / 2 + 1;
     let least = |spare: &dyn Fn(&GroupHealth) -> usize| {

@@ -1,7 +1,9 @@
-//! The state of all mirrors, for the verdict and the metrics.
+//! A *mirror* copies the topics of another cluster. The health check and the metrics need the state of all
+//! mirrors, and a mirror that does not answer must not look healthy. So if the request for the state fails, the
+//! health check still reports the problems in the last answer. After 5 minutes it also reports the silence. The
+//! metrics of mirrors have no samples meanwhile.
 //!
-//! The mirrors judge their own copies, so `tidelog mirror status` and the verdict agree. This module makes sure that a
-//! missing answer is no good news: earlier concerns stay, and a long silence is a finding.
+//! The mirrors judge their own copies, so `tidelog mirror status` and the health check agree.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
-//! What a node reports about itself. It reads only memory, so a broken disk does not delay it.
+//! The health check of the cluster needs facts from every node, most of all from a node in trouble. This module
+//! builds the report of one node about itself: its replicas, damaged logs, links, disk, certificates, limits
+//! and stalled tasks. It reads only memory, so a broken disk does not delay the report.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -22,7 +24,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
 use crate::cluster::views::group_info;
-use crate::fairness::{InUse, Limit};
+use crate::fairness::{Limit, LimitUsage};
 use crate::monitoring::Monitoring;
 
 /// Most damaged logs in a report.
@@ -101,11 +103,11 @@ impl Monitoring<'_> {
             .collect()
     }
 
-    /// The limits of the front-ends, and of the groups that this node has `led`.
+    /// The limits of the front-ends, and of the raft groups that this node has `led`.
     fn limits_in_use(self, handle: &NodeHandle, led: &[GroupId]) -> Vec<LimitUse> {
         let own = self.context.budgets().limits.lock();
         let of_node = |Limit { what, read, task }: &Limit| {
-            let InUse { owner, used, max } = read()?;
+            let LimitUsage { owner, used, max } = read()?;
             let mut limit = in_use(what.clone(), used, max, task);
             if let Some(owner) = owner {
                 limit = share_of(&owner, limit);

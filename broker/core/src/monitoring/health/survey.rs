@@ -1,4 +1,6 @@
-//! The state of each node and each raft group, from the catalogue and the reports of the nodes.
+//! Each node reports only its own view, but the rules of the health check need a view of the whole cluster. A
+//! survey combines the reports with the catalogue (the replicated metadata of the cluster), and finds the state
+//! of each node and each raft group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +10,7 @@ use tidelog_messages::protocol::{
 };
 use tidelog_node::runtime::{OtherDirectory, TimeDoubt};
 use tidelog_state::channels::{AUTO_COPIES, Channel};
-use tidelog_state::cluster::{GroupPlacement, LOST_STATE, NodeState, Replication, Want, odd};
+use tidelog_state::cluster::{GroupPlacement, LOST_STATE, NodeState, Replication, WantedRole, odd};
 use tidelog_state::command::items;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
@@ -30,7 +32,7 @@ pub(super) struct Survey<'a> {
     pub(super) time_doubt: Option<TimeDoubt>,
     pub(super) reports: &'a BTreeMap<NodeId, NodeReport>,
     pub(super) nodes: Vec<NodeHealth>,
-    /// The groups that anybody needs.
+    /// The meta group, and the raft groups that are in use.
     pub(super) groups: Vec<GroupHealth>,
     /// The oldest open transaction of each partition.
     pub(super) held: Vec<OpenRecords>,
@@ -108,7 +110,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// The state of a group that anybody needs.
+    /// The state of a raft group. `None` if it is not in use.
     pub(super) fn group(&self, group: GroupId) -> Option<&GroupHealth> {
         self.groups.iter().find(|found| found.group == group)
     }
@@ -273,7 +275,7 @@ fn promised_voters(catalogue: &Catalogue) -> BTreeMap<GroupId, usize> {
 fn last_voters(placement: &GroupPlacement) -> Vec<NodeId> {
     let voters = placement.replicas.iter().filter(|(id, replica)| match &placement.reported {
         Some(members) => members.voters.contains(id) || members.outgoing.contains(id),
-        None => replica.want == Want::Voter,
+        None => replica.want == WantedRole::Voter,
     });
     voters.map(|(_, replica)| replica.node).collect::<BTreeSet<_>>().into_iter().collect()
 }

@@ -1,4 +1,6 @@
-//! The balance as metrics. Only the leader of the meta group has samples of the loads.
+//! Operators want to watch how evenly the load is spread. This module exports the balance as metrics. Only
+//! the leader of the meta group knows the loads, so only that node exports the load of each node. Every node
+//! exports whether balancing is paused, and how many raft groups are splitting or moving.
 
 use tidelog_consensus::metrics::{Registry, register};
 use tidelog_messages::protocol::NodeLoad;

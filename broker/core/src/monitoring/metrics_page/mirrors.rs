@@ -1,6 +1,9 @@
-//! The metrics of mirrors. Every node exports them for the whole cluster, from the survey of its verdict.
+//! Operators need an alert when a mirror, which copies the topics of another cluster, falls behind. Every node
+//! exports the metrics of all mirrors of the cluster, as its newest health check has seen them. A promoted
+//! mirror copies nothing, so it has no gauges for its lag.
 //!
-//! Only operators create mirrors, and no label names a channel. So a source cannot add series.
+//! Only operators create mirrors, and no label names a channel. So the cluster that a mirror copies cannot
+//! flood Prometheus with series by creating topics.
 
 use tidelog_consensus::metrics::{Registry, register};
 use tidelog_messages::protocol::{CopyState, MirrorState, MirrorStatus};

@@ -1,10 +1,10 @@
-//! The metrics of channels and consumer groups, with a bounded number of series.
+//! Clients choose the names of channels and consumer groups, and a series for each name could overload
+//! Prometheus. So only a bounded number of names get their own series. The other names are *folded* into the
+//! label value `(other)`.
 //!
-//! Clients choose these names, so only some get series of their own. The others are *folded* into the label value
-//! `(other)`.
-//!
-//! - The oldest channels keep their series. So all nodes choose the same ones, and a counter stays where it is.
-//! - The consumer groups that are furthest behind keep theirs, because an alert should name them.
+//! - The oldest channels keep their series. So all nodes choose the same channels, and a counter stays in its
+//!   series.
+//! - The consumer groups with the largest lag keep their series, because an alert should name them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -46,14 +46,14 @@ const TRAFFIC: [TrafficCounter; 4] = [
 ];
 
 /// Channels or consumer groups, divided into those with series of their own and the rest.
-struct Divided<'a, T> {
+struct SeriesSelection<'a, T> {
     label: &'static str,
     name: fn(&T) -> &str,
     named: Vec<&'a T>,
     folded: Vec<&'a T>,
 }
 
-impl<T> Divided<'_, T> {
+impl<T> SeriesSelection<'_, T> {
     /// The labels of all series: those of `named`, and then that of the rest, if there is any.
     fn labels(&self) -> impl Iterator<Item = Vec<Label>> {
         let names = self.named.iter().map(|one| (self.name)(one));
@@ -80,7 +80,8 @@ pub(super) fn channels(
     let mut named: Vec<&Channel> = catalogue.channels().filter(|channel| channel.is_live()).collect();
     named.sort_unstable_by_key(|channel| channel.generation);
     let folded = named.split_off(names_max.min(named.len()));
-    let channels = Divided::<Channel> { label: "channel", name: |channel| &channel.name, named, folded };
+    let channels =
+        SeriesSelection::<Channel> { label: "channel", name: |channel| &channel.name, named, folded };
     let help = "Channels whose metrics are added up as `(other)`, because of `metrics.names_max`.";
     register(page, "tidelog_channels_folded", help, Samples::gauge(Some(wide(channels.folded.len()))));
 
@@ -131,7 +132,8 @@ pub(super) fn consumer_groups(page: &mut Registry, names_max: usize, own: Option
         folded.extend(named.split_off(names_max));
     }
 
-    let groups = Divided::<GroupLag> { label: "consumer_group", name: |lag| &lag.name, named, folded };
+    let groups =
+        SeriesSelection::<GroupLag> { label: "consumer_group", name: |lag| &lag.name, named, folded };
     let help = "Consumer groups of this node whose metrics are combined as `(other)`, because of `metrics.names_max`.";
     let folded = lags.map(|_| wide(groups.folded.len()));
     register(page, "tidelog_consumer_groups_folded", help, Samples::gauge(folded));

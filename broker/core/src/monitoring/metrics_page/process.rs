@@ -1,6 +1,7 @@
-//! Processor time, memory and files of this process, with the names that Prometheus's own clients use.
+//! Standard dashboards expect the processor time, memory and open files of a process. This module exports
+//! them under the names that Prometheus's own client libraries use.
 //!
-//! Linux has them in `/proc`. Without it, the page lacks them.
+//! The values come from `/proc` of Linux. Without `/proc`, the page lacks them.
 
 use std::fs;
 use std::time::Duration;

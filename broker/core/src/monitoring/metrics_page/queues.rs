@@ -1,7 +1,10 @@
-//! The metrics of work queues. Each node exports the queues of the logs that it leads.
+//! Operators need metrics of work queues, but clients can create many *subscriptions*: pairs of a share group
+//! and a channel, with one queue in each partition. So only the oldest subscriptions have their own series,
+//! which protects Prometheus. The other subscriptions are combined into one series, whose share group and
+//! channel are `(other)`.
 //!
-//! The oldest subscriptions have series of their own, so all nodes choose the same ones, and a query can add them up.
-//! The others are folded into one, whose group and channel are `(other)`.
+//! Each node exports the queues of the logs that it leads. All nodes choose the same subscriptions, so a
+//! query can add up their series.
 
 use tidelog_consensus::metrics::{Registry, register};
 use tidelog_messages::protocol::{QueueTotals, StuckCause};

@@ -1,7 +1,8 @@
-//! A family whose samples are read for one page.
+//! Many values are not counted all the time, but read when Prometheus asks. This module is a metric family
+//! for such values, which lives for one page.
 //!
-//! Unlike the families of the library, it keeps their order, and the page explains it even if it has none. The
-//! library escapes the values of labels.
+//! Unlike the families of the metrics library, it keeps the order of its samples. The page has the help text of
+//! the family even if the family has no samples. The library escapes the values of labels.
 
 use std::fmt;
 use std::time::Duration;

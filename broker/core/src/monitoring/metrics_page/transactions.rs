@@ -1,4 +1,6 @@
-//! The metrics of transactions. Each node exports those of the raft groups that it leads.
+//! Operators want to see how many transactions are open, and how many have committed, aborted or timed out.
+//! Each node exports the open transactions and the transactional ids of the raft groups that it leads, and
+//! counts the transactions that it has decided.
 
 use tidelog_consensus::metrics::{Registry, register};
 use tidelog_node::runtime::NodeHandle;

@@ -1,7 +1,9 @@
-//! The health verdict as metrics. Every node exports it for the whole cluster.
+//! Alerts should see the same health as people do. So every node exports the *verdict*, the health of the whole
+//! cluster in one word, as a metric. It also exports the number of *findings*, which are the problems behind
+//! the verdict.
 //!
-//! While the verdict is unknown, these families have no samples. Otherwise each possible finding has one, so that a
-//! query tells "none" from "unknown".
+//! A query must be able to tell "no finding" from "unknown". So each kind of finding has a sample, perhaps 0,
+//! while the verdict is known. The metrics of this module have no samples while the verdict is unknown.
 
 use tidelog_consensus::metrics::{Registry, register};
 use tidelog_messages::protocol::{FindingKind, Health, Level, Presence};

@@ -1,8 +1,10 @@
-//! Shares a result among all callers, and limits what it costs to keep it current.
+//! Many clients may ask for the same expensive result at once. This cache shares one result among them, and
+//! limits the cost of keeping it current.
 //!
-//! A result is kept for a time that grows with the number of its items. So a small cluster always answers with
-//! current values, and a large one spends a bounded share of its time on them. Callers that arrive while a result
-//! is computed get that result.
+//! The more items a result has, the longer the cache keeps it. So a small cluster always answers with current
+//! values, and a large cluster spends a bounded share of its time on computing them. A result with at most 100
+//! items is not kept, and no result is kept longer than 4 s. A caller that arrives during a computation gets
+//! the result of that computation.
 
 use std::sync::Arc;
 use std::time::Duration;

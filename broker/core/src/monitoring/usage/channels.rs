@@ -1,9 +1,11 @@
-//! Sizes and rates of channels.
+//! The logs of a channel are spread over nodes and have several replicas, but an operator wants one size and
+//! one rate for the channel. This module computes them.
 //!
-//! 1. Each node adds up the sizes of its logs, for each channel and raft group. It asks the file system once for
-//!    a sealed segment, and never for an active one.
-//! 2. Of the replicas of a raft group, the leader counts. Without a leader, the one with the most records does.
-//! 3. A rate is the sum of all nodes. It is unknown unless every leader of the channel has answered.
+//! 1. Each node adds up the sizes of its logs, for each channel and raft group. It asks the file system once
+//!    for a sealed segment, and never for an active segment.
+//! 2. Only one replica of a raft group counts: the leader, or without a leader the replica with the most
+//!    records.
+//! 3. A rate is the sum over all nodes. It is unknown unless every leader of the channel has answered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,16 +22,16 @@ use super::cache::{ANSWER_WITHIN, Cache};
 use crate::monitoring::Monitoring;
 
 /// Items, and the catalogue whose channels they are about.
-type OfChannels<T> = (Arc<Catalogue>, Vec<T>);
+type ChannelItems<T> = (Arc<Catalogue>, Vec<T>);
 /// The replica that counts, for each channel and raft group.
-type Counted = BTreeMap<(Generation, GroupId), ReplicaSize>;
+type ChosenReplicas = BTreeMap<(Generation, GroupId), ReplicaSize>;
 
 #[derive(Debug, Default)]
 pub(super) struct Sizes {
     /// The thread that measures holds the lock. So a disk that hangs blocks only one thread.
     segments: Arc<Mutex<BTreeMap<LogId, OldSegments>>>,
-    of_node: Cache<OfChannels<ReplicaSize>>,
-    of_cluster: Cache<OfChannels<ChannelUsage>>,
+    of_node: Cache<ChannelItems<ReplicaSize>>,
+    of_cluster: Cache<ChannelItems<ChannelUsage>>,
 }
 
 /// The visible channels that take no records of clients, each with its mirror.
@@ -45,19 +47,19 @@ pub(super) fn unwritable(
 
 impl Monitoring<'_> {
     /// Size and rates of all channels, by name.
-    pub(super) async fn channel_usage(self, handle: &NodeHandle) -> Arc<OfChannels<ChannelUsage>> {
+    pub(super) async fn channel_usage(self, handle: &NodeHandle) -> Arc<ChannelItems<ChannelUsage>> {
         let catalogue = handle.catalogue();
         let collect = async {
             let answers = self.forwarder().ask_all(typed::node_channels(), ANSWER_WITHIN).await;
             let parts = answers.into_iter().map(|(_, part)| part);
             ((Arc::clone(&catalogue), merge(&catalogue, parts)), partitions(&catalogue))
         };
-        let is_valid = |(of, _): &OfChannels<_>| of.shares_channels(&catalogue);
+        let is_valid = |(of, _): &ChannelItems<_>| of.shares_channels(&catalogue);
         self.shared.usage.channels.of_cluster.get(self.context.effects(), is_valid, collect).await
     }
 
     /// The sizes of this node's replicas, by generation.
-    pub(crate) async fn replica_sizes(self, handle: &NodeHandle) -> Arc<OfChannels<ReplicaSize>> {
+    pub(crate) async fn replica_sizes(self, handle: &NodeHandle) -> Arc<ChannelItems<ReplicaSize>> {
         let sizes = &self.shared.usage.channels;
         let effects = self.context.effects();
         let catalogue = handle.catalogue();
@@ -94,7 +96,7 @@ fn measure(
     led: &BTreeSet<GroupId>,
     segments: &mut BTreeMap<LogId, OldSegments>,
 ) -> Vec<ReplicaSize> {
-    let mut sizes = Counted::new();
+    let mut sizes = ChosenReplicas::new();
     let mut open = 0;
     for (log, group) in catalogue.channels().flat_map(Channel::logs) {
         let Some((reader, marks)) = node.readers().reader_with_marks(log) else { continue };
@@ -120,7 +122,7 @@ fn merge(
     catalogue: &Catalogue,
     parts: impl Iterator<Item = (Vec<ReplicaSize>, Vec<(Generation, Traffic)>)>,
 ) -> Vec<ChannelUsage> {
-    let mut counted = Counted::new();
+    let mut counted = ChosenReplicas::new();
     let mut all_rates = BTreeMap::<Generation, Traffic>::new();
     let rank = |size: &ReplicaSize| (size.partitions, size.leads, size.records);
     let mut listed = BTreeMap::<_, u64>::new();

@@ -1,6 +1,7 @@
-//! The connections of clients to all nodes.
+//! An operator wants one list of the client connections to all nodes. This module collects that list.
 //!
-//! Each node filters its own list, so a filter also finds what an unfiltered answer has no space for.
+//! The size of an answer is limited. So each node filters its own list, and a filter also finds connections
+//! for which an unfiltered answer has no space.
 
 use tidelog_messages::protocol::{
     CLIENTS_LISTED_MAX, ClientConnection, ConnectionFilter, ConnectionList, typed,

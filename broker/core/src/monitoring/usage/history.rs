@@ -1,13 +1,15 @@
-//! Rates and latencies of the last hour.
+//! An operator wants to see the rates and latencies of the last hour, even without Prometheus. So each node
+//! keeps samples of them in memory.
 //!
-//! Each node takes a sample whenever its clock passes a multiple of 5 s. So the samples of all nodes cover the same
-//! intervals, and can be merged: rates are added, and the slowest node gives the latency. A restart loses the
-//! samples of that node.
+//! A node takes a sample whenever its clock passes a multiple of 5 s. So the samples of all nodes cover the
+//! same intervals, and can be merged: rates are added, and the slowest node gives the latency. A node that does
+//! not answer is missing from the sums. A node loses its samples when it restarts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_consensus::metrics::Buckets;
 use tidelog_messages::protocol::{SAMPLE_SECONDS, Sample, Traffic, typed};
 use tidelog_node::metrics::NodeMetrics;
@@ -17,7 +19,6 @@ use super::cache::{ANSWER_WITHIN, Cache};
 use crate::counts::FrontEndCounts;
 use crate::effects::Effects;
 use crate::monitoring::Monitoring;
-use crate::mutex::Mutex;
 use crate::records::traffic::per_second;
 
 const INTERVAL_MS: i64 = SAMPLE_SECONDS.cast_signed() * 1_000;

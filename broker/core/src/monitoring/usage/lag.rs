@@ -1,17 +1,22 @@
-//! The lag of consumer groups, and its trend.
+//! The lag of a consumer group needs facts from several nodes: its coordinator knows its positions, and the
+//! leaders of the logs know how many records follow these positions. This module combines both, and finds the
+//! trend of the lag.
 //!
 //! 1. Each coordinator lists its consumer groups with their positions.
-//! 2. The node that wants the lag asks the leaders of these logs what lies behind the positions
-//!    ([`super::unread`]). The positions are older than the answers, so the lag is never too low.
-//! 3. Each coordinator does that for its own consumer groups, for the metrics and for the trends. A trend starts
-//!    anew with a new coordinator.
+//! 2. The node that wants the lag asks the leaders of these logs what follows the positions
+//!    ([`super::unread`]). The positions are older than the answers, so a commit in between makes the lag too
+//!    high rather than too low.
+//! 3. Each coordinator also computes the lags of its own consumer groups, for the metrics and for the trends. A
+//!    *trend* is the last 60 lags of a consumer group. It is kept in memory, so it starts anew with a new
+//!    coordinator.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tidelog_messages::protocol::{
-    CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, PartitionLag, ReadPosition, Unread, typed,
+    CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, PartitionLag, ReadPosition, UnreadRecords, typed,
 };
 use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::ids::{Generation, GroupId, NodeId};
@@ -20,7 +25,6 @@ use tidelog_wire::limits::MIB;
 use super::cache::{ANSWER_WITHIN, Cache};
 use crate::error::BrokerError;
 use crate::monitoring::Monitoring;
-use crate::mutex::Mutex;
 
 /// Values of a trend.
 const TREND_MAX: usize = 60;
@@ -38,7 +42,7 @@ type Detail = Result<Option<GroupLagDetail>, BrokerError>;
 #[derive(Debug, Default)]
 pub(crate) struct OwnLags {
     pub(crate) groups: Vec<GroupLag>,
-    /// Those without any commit. Their members may hang, or keep their positions themselves.
+    /// The consumer groups without any commit. Their members may hang, or keep their positions themselves.
     pub(crate) without_commits: BTreeSet<String>,
 }
 
@@ -231,7 +235,11 @@ fn is_complete(handle: &NodeHandle, stored_by: &[GroupId]) -> bool {
 }
 
 /// One unknown partition makes the whole unknown.
-fn summed(lag: GroupLag, positions: &[ReadPosition], unread: &BTreeMap<ReadPosition, Unread>) -> GroupLag {
+fn summed(
+    lag: GroupLag,
+    positions: &[ReadPosition],
+    unread: &BTreeMap<ReadPosition, UnreadRecords>,
+) -> GroupLag {
     let mut records = Some(0_u64);
     let mut seconds = Some(0);
     for behind in positions.iter().map(|position| unread.get(position)) {
@@ -292,7 +300,7 @@ mod tests {
 
     #[test]
     fn one_partition_without_an_answer_makes_the_lag_unknown() {
-        let behind = |records, seconds| Unread { end: Offset(9), records, seconds };
+        let behind = |records, seconds| UnreadRecords { end: Offset(9), records, seconds };
         let unread =
             [(at(1), behind(8, Some(60))), (at(2), behind(7, Some(5))), (at(3), behind(6, None))].into();
         let lag_of = |positions: &[ReadPosition]| {

@@ -1,8 +1,12 @@
-//! What a change of channels would destroy. Only the leader of a log knows its records and its queues.
+//! Before an operator makes the retention of channels stricter, the operator wants to know how much that would
+//! destroy. Only the leader of a log knows the log's records and queues, so this module asks all nodes.
 //!
-//! 1. The node that a client asks checks the change as if it made it, and sends it to all nodes.
-//! 2. Each node finds the first offset that the new limits keep in each log that it leads, and counts the jobs below it.
-//! 3. The first node adds up the logs of each channel. A log without an answer is unknown, and its channel is listed.
+//! 1. The node that a client asks checks the change as if it made the change, and sends it to all nodes.
+//! 2. For each log that it leads, a node finds the first offset that the new limits keep, and counts the
+//!    records below that offset. It also counts the *jobs* among them: records that a work queue has not
+//!    finished.
+//! 3. The node of step 1 adds up the logs of each channel. If no node has answered for a log, the result lists
+//!    the channel with an unknown partition, so that the change does not look harmless.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,10 +20,10 @@ use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, LogId};
 use tidelog_wire::lengths::wide;
 
-use crate::channels::preview::{Affected, affected};
+use crate::channels::preview::{AffectedChannel, affected};
 use crate::error::{BrokerError, not_ready};
 use crate::monitoring::Monitoring;
-use crate::queues::Cut;
+use crate::queues::LogCut;
 
 /// Longest wait for the part of a node.
 const PART_WITHIN: Duration = Duration::from_secs(3);
@@ -76,7 +80,7 @@ impl Monitoring<'_> {
         let catalogue = handle.catalogue();
         let led = self.served_groups(handle);
         let mut logs = Vec::new();
-        for Affected { channel, limits, .. } in affected(&catalogue, change)? {
+        for AffectedChannel { channel, limits, .. } in affected(&catalogue, change)? {
             let here = channel.logs().filter(|(_, group)| led.contains(group));
             logs.extend(here.map(|(log, group)| (log, group, limits)));
         }
@@ -110,7 +114,7 @@ impl Monitoring<'_> {
 }
 
 /// `None` if the log is not open, or cannot be read. May block on files.
-fn cut(node: &NodeHandle, log: LogId, group: GroupId, limits: StricterLimits) -> Option<Cut> {
+fn cut(node: &NodeHandle, log: LogId, group: GroupId, limits: StricterLimits) -> Option<LogCut> {
     let reader = node.reader(log)?;
     let start = node.log_start(log)?;
     let (first_kept, in_archive) = limits.first_kept(node, &reader).ok()?;
@@ -118,11 +122,11 @@ fn cut(node: &NodeHandle, log: LogId, group: GroupId, limits: StricterLimits) ->
     let local_start = reader.start();
     let end = reader.end();
     let in_archive = in_archive.filter(|_| first_kept < local_start);
-    Some(Cut { log, group, reader, limits, in_archive, start, first_kept, local_start, end })
+    Some(LogCut { log, group, reader, limits, in_archive, start, first_kept, local_start, end })
 }
 
 fn summed(
-    Affected { channel, mut preview, .. }: Affected<'_>,
+    AffectedChannel { channel, mut preview, .. }: AffectedChannel<'_>,
     logs: &BTreeMap<LogId, Losses>,
 ) -> ChannelPreview {
     for (log, _) in channel.logs() {

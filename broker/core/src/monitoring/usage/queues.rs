@@ -1,17 +1,22 @@
-//! The sums of work queues for each subscription, and which queues are stuck.
+//! A subscription of a share group has one queue in each partition, on many nodes. An operator wants their
+//! sums, and wants to know which queues are stuck.
 //!
-//! 1. Each node looks at the applied queues of the logs that it leads. That sends no message, so it wakes no raft group.
-//! 2. It gets their ages as for the lag of consumer groups ([`super::unread`]), but reads at most [`READS_MAX`] batches.
-//!    The queues that may be oldest come first. The others get an upper [`Bound`], which needs no read.
+//! 1. Each node looks at the applied state of the queues in the logs that it leads. That sends no message, so
+//!    idle raft groups stay asleep.
+//! 2. The node finds the age of each queue's oldest unfinished record as for the lag of consumer groups
+//!    ([`super::unread`]), but reads at most [`READS_MAX`] batches. The queues that may be oldest come first.
+//!    The other queues get an upper [`Bound`] for their age from earlier measurements, which needs no read.
 //! 3. The node that a client asks adds up the parts of all nodes.
 //!
-//! A queue is *stalled* while it has a deliverable record and delivers none. That alone is no trouble, because the
-//! workers may be busy with long jobs, also in other partitions. So only step 3 can tell that there is no worker.
+//! A queue is *stalled* while it has a deliverable record and delivers no record. That alone is no problem,
+//! because the workers may be busy with long jobs, perhaps in other partitions. So only step 3 can tell that
+//! there is no worker.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidelog_messages::protocol::{
     QueueTotals, QueueUsage, ReadPosition, StuckCause, StuckQueues, SubscriptionUsage, typed,
 };
@@ -23,7 +28,6 @@ use tidelog_wire::lengths::wide;
 use super::cache::{ANSWER_WITHIN, Cache};
 use super::lag::LIST_BYTES_MAX;
 use crate::monitoring::Monitoring;
-use crate::mutex::Mutex;
 use crate::place;
 use crate::queues::QueueState;
 
@@ -38,7 +42,7 @@ const READS_MAX: usize = 512;
 pub(crate) type NodeQueues = BTreeMap<QueueId, QueueTotals>;
 
 #[derive(Debug, Default)]
-pub(super) struct Measures {
+pub(super) struct QueueUsageCaches {
     with_ages: Cache<Option<NodeQueues>>,
     without_ages: Cache<Option<NodeQueues>>,
     of_cluster: Cache<Vec<SubscriptionUsage>>,
@@ -47,7 +51,7 @@ pub(super) struct Measures {
 
 /// One queue during a measurement.
 #[derive(Debug)]
-struct Measured {
+struct QueueMeasurement {
     key: QueueKey,
     state: QueueState,
     /// The high watermark of its log.
@@ -86,7 +90,7 @@ pub(in crate::monitoring) fn seconds_between(earlier: TimestampMs, later: Timest
     u64::try_from(later.get().saturating_sub(earlier.get()) / 1_000).unwrap_or(0)
 }
 
-impl Measured {
+impl QueueMeasurement {
     fn idle_seconds(&self, now: TimestampMs) -> u64 {
         seconds_between(self.state.info.delivered_at, now)
     }
@@ -214,7 +218,7 @@ fn judged(mut totals: QueueTotals, partitions: u64) -> (Option<QueueTotals>, Vec
 }
 
 impl Monitoring<'_> {
-    /// The queues of all subscriptions, by group and channel.
+    /// The queues of all subscriptions, by share group and channel.
     pub(super) async fn queue_usage(self, handle: &NodeHandle) -> Arc<Vec<SubscriptionUsage>> {
         let measure = async {
             let catalogue = handle.catalogue();
@@ -268,13 +272,15 @@ impl Monitoring<'_> {
 
             match with_ages {
                 true => Box::pin(self.add_ages(handle, &mut queues, now)).await,
-                false => queues.retain(|Measured { state: QueueState { info, cause, .. }, .. }| {
-                    cause.is_some()
-                        || info.dead > 0
-                        || info.dead_letters > 0
-                        || info.removed > 0
-                        || info.unclaimed.is_some()
-                }),
+                false => {
+                    queues.retain(|QueueMeasurement { state: QueueState { info, cause, .. }, .. }| {
+                        cause.is_some()
+                            || info.dead > 0
+                            || info.dead_letters > 0
+                            || info.removed > 0
+                            || info.unclaimed.is_some()
+                    });
+                }
             }
 
             queues.iter().for_each(|queue| add(&mut all, queue.key.queue, queue.totals(now)));
@@ -291,7 +297,7 @@ impl Monitoring<'_> {
         }
     }
 
-    fn led_queues(self, handle: &NodeHandle) -> Vec<Measured> {
+    fn led_queues(self, handle: &NodeHandle) -> Vec<QueueMeasurement> {
         let catalogue = handle.catalogue();
         let led = self.served_groups(handle);
         let mut all = Vec::new();
@@ -310,24 +316,31 @@ impl Monitoring<'_> {
                     // A queue without workers has not stored the time of this removal yet.
                     state.info.removed_at = Some(handle.append_time());
                 }
-                Some(Measured { key, state, end: handle.reader(log)?.end(), oldest: None, first_ready: None })
+                Some(QueueMeasurement {
+                    key,
+                    state,
+                    end: handle.reader(log)?.end(),
+                    oldest: None,
+                    first_ready: None,
+                })
             }));
         }
         all
     }
 
-    async fn add_ages(self, handle: &NodeHandle, queues: &mut [Measured], now: TimestampMs) {
+    async fn add_ages(self, handle: &NodeHandle, queues: &mut [QueueMeasurement], now: TimestampMs) {
         let known = &self.shared.usage.queues.bounds;
-        let mut bounds: Vec<(Bound, &mut Measured)> = {
+        let mut bounds: Vec<(Bound, &mut QueueMeasurement)> = {
             let known = known.lock();
-            let bound = |one: &Measured| {
+            let bound = |one: &QueueMeasurement| {
                 Bound::after(known.get(&one.key).copied(), one.state.info.start, one.end, now)
             };
             queues.iter_mut().map(|queue| (bound(queue), queue)).collect()
         };
 
         bounds.sort_by_key(|(bound, _)| bound.reached.map(|(_, time)| time));
-        let at = |queue: &Measured, offset| ReadPosition { log: queue.key.log, committed: Some(offset) };
+        let at =
+            |queue: &QueueMeasurement, offset| ReadPosition { log: queue.key.log, committed: Some(offset) };
         let wanted = bounds.iter().flat_map(|(_, queue)| {
             let QueueState { info, next, held_back, .. } = &queue.state;
             let needs_next =
@@ -399,7 +412,7 @@ mod tests {
     }
 
     /// A queue with five ready records of one hour ago. It has delivered nothing since then.
-    fn backlog(partition: u32, change: impl FnOnce(&mut Measured)) -> Measured {
+    fn backlog(partition: u32, change: impl FnOnce(&mut QueueMeasurement)) -> QueueMeasurement {
         let log = LogId { partition: Partition(partition), ..LogId::default() };
         let info = QueueInfo {
             log,
@@ -434,20 +447,21 @@ mod tests {
         };
 
         let key = QueueKey { log, queue: QueueId(1) };
-        let mut queue = Measured { key, state, end: Offset(5), oldest: Some(HOUR), first_ready: Some(HOUR) };
+        let mut queue =
+            QueueMeasurement { key, state, end: Offset(5), oldest: Some(HOUR), first_ready: Some(HOUR) };
         change(&mut queue);
         queue
     }
 
     /// The result for a channel with so many `partitions`, if each queue is on its own node.
-    fn judge(queues: &[Measured], partitions: u64) -> (Option<QueueTotals>, Vec<StuckCause>) {
-        let answer = |queue: &Measured| vec![(QueueId(1), queue.totals(NOW))];
+    fn judge(queues: &[QueueMeasurement], partitions: u64) -> (Option<QueueTotals>, Vec<StuckCause>) {
+        let answer = |queue: &QueueMeasurement| vec![(QueueId(1), queue.totals(NOW))];
         let (totals, stuck) =
             judged(merged(queues.iter().map(answer)).remove(&QueueId(1)).unwrap(), partitions);
         (totals, stuck.iter().map(|stuck| stuck.cause).collect())
     }
 
-    fn causes(change: impl FnOnce(&mut Measured)) -> Vec<StuckCause> {
+    fn causes(change: impl FnOnce(&mut QueueMeasurement)) -> Vec<StuckCause> {
         judge(&[backlog(0, change)], 1).1
     }
 
@@ -482,7 +496,8 @@ mod tests {
         assert_eq!(causes(|queue| (queue.state.info.locked, queue.state.locks_max) = (1, 1)), []);
         assert_eq!(causes(|queue| queue.state.info.locked = 100), [StuckCause::AllLocked]);
         assert_eq!(causes(|queue| (queue.state.info.locked, queue.state.info.ready) = (100, 0)), []);
-        let beside = |change: fn(&mut Measured)| judge(&[backlog(0, |_| ()), backlog(1, change)], 2).1;
+        let beside =
+            |change: fn(&mut QueueMeasurement)| judge(&[backlog(0, |_| ()), backlog(1, change)], 2).1;
         assert_eq!(beside(|queue| queue.state.info.locked = 1), []);
         assert_eq!(beside(|queue| queue.state.info.delivered_at = ago(10)), []);
         assert_eq!(beside(|queue| queue.first_ready = None), [StuckCause::NoWorker]);

@@ -1,11 +1,14 @@
-//! Who reads a channel.
+//! Before people delete a channel, they want to know who still reads it. This module lists the readers:
 //!
-//! 1. The coordinators list the consumer groups with a commit or a member in one of its partitions.
-//! 2. The catalogue has the share groups that subscribe to it.
-//! 3. Each node adds the cursors of the logs that it leads, and its connections that have fetched from the channel. A
-//!    Kafka fetch names no group, so these are members of groups, too.
+//! 1. The coordinators list the consumer groups with a commit or a member in a partition of the channel.
+//! 2. The catalogue (the replicated metadata of the cluster) has the share groups that subscribe to the
+//!    channel.
+//! 3. Each node adds the cursors (named offsets) of the logs that it leads, and its connections that have
+//!    fetched from the channel in the last 5 minutes. A Kafka fetch names no consumer group, so these
+//!    connections include members of the consumer groups of step 1.
 //!
-//! People delete a channel that has no readers. So the answer gives a reason for each part that is missing.
+//! An incomplete list must not look like a channel without readers. So the answer gives a reason for each
+//! missing part.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

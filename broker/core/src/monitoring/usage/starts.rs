@@ -1,4 +1,6 @@
-//! What holds the start of each log of a channel. The leader of each log knows that.
+//! When old records are not removed, an operator needs to know what holds them. This module asks the leader
+//! of each log of a channel what keeps the log start from advancing: for example the retention settings, an
+//! open transaction, a work queue, a missing copy in the archive, or a backup.
 
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{HeldStart, Holder, LogStarts, typed};

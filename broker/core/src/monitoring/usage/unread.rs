@@ -1,24 +1,30 @@
-//! What lies behind a position in a log: how many offsets, and how old the first record is.
+//! To judge a lag, an operator needs two numbers about a position in a log: how many offsets follow it, and
+//! how old the first unread record is. This module finds both.
 //!
 //! 1. Only the leader of a log answers, because a follower may lack records and would report too little.
-//! 2. The age comes from the append time in the record's frame. Producers may give records any time.
-//! 3. The leader remembers each time that it has read. So a consumer costs at most one read for each commit, and
-//!    none while it hangs or has read everything.
-//! 4. If only the archive has the record, the first append time of its segment stands in for its own. The age is
+//! 2. The age comes from the append time in the record's frame, because producers may give records any
+//!    timestamp.
+//! 3. The leader caches each append time that it has read. So a consumer usually costs at most one read for
+//!    each commit, and no read while it hangs or has read everything. A cached time is read again after 30 s if
+//!    compaction or an abort may remove its record.
+//! 4. If only the archive has the record, the first append time of its segment is used instead. The age is
 //!    then too high rather than too low.
-//! 5. Control batches and aborted batches are no records. Consumers commit the offset behind their last record, so
-//!    such batches at the end of a log would otherwise be a lag for good.
+//! 5. The lag is 0 if only control batches and aborted batches follow the position. Consumers commit the offset
+//!    after their last record, so such batches at the end of a log would otherwise be a permanent lag. If a
+//!    record follows too, the lag counts all offsets.
 //!
-//! An age is unknown while its read takes too long. The read goes on, and the next request finds its result.
+//! An age is unknown while its read takes too long. The read continues, and the next request finds its
+//! result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tidelog_archive::ArchiveReader;
 use tidelog_engine::log::LogReader;
-use tidelog_messages::protocol::{POSITIONS_PER_REQUEST_MAX, ReadPosition, Unread, typed};
+use tidelog_messages::protocol::{POSITIONS_PER_REQUEST_MAX, ReadPosition, UnreadRecords, typed};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
@@ -28,7 +34,6 @@ use tokio::sync::Semaphore;
 use super::cache::ANSWER_WITHIN;
 use crate::error::BrokerError;
 use crate::monitoring::Monitoring;
-use crate::mutex::Mutex;
 use crate::place;
 
 /// Longest wait for the reads of one request.
@@ -55,12 +60,12 @@ impl Default for AppendTimes {
 
 #[derive(Debug, Default)]
 struct TimeCache {
-    times: BTreeMap<(LogId, Offset), Remembered>,
+    times: BTreeMap<(LogId, Offset), TimeCacheEntry>,
     swept: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Remembered {
+struct TimeCacheEntry {
     found: FirstRecord,
     read: Duration,
     asked: Duration,
@@ -113,7 +118,7 @@ impl TimeCache {
         }
     }
 
-    fn unread(&self, backlog: &Backlog, now: TimestampMs) -> Unread {
+    fn unread(&self, backlog: &Backlog, now: TimestampMs) -> UnreadRecords {
         let end = backlog.end;
         let records = backlog.end.get().saturating_sub(backlog.first.get());
         let (records, seconds) = match self.times.get(&backlog.key()).map(|known| known.found) {
@@ -124,7 +129,7 @@ impl TimeCache {
             }
             Some(FirstRecord::NoneBefore(_) | FirstRecord::Unreadable) | None => (records, None),
         };
-        Unread { end, records, seconds }
+        UnreadRecords { end, records, seconds }
     }
 }
 
@@ -184,7 +189,7 @@ impl Monitoring<'_> {
         self,
         handle: &NodeHandle,
         mut positions: Vec<ReadPosition>,
-    ) -> BTreeMap<ReadPosition, Unread> {
+    ) -> BTreeMap<ReadPosition, UnreadRecords> {
         positions.sort_unstable();
         positions.dedup();
         let catalogue = handle.catalogue();
@@ -217,7 +222,7 @@ impl Monitoring<'_> {
         self,
         handle: &NodeHandle,
         positions: &[ReadPosition],
-    ) -> Result<Vec<Option<Unread>>, BrokerError> {
+    ) -> Result<Vec<Option<UnreadRecords>>, BrokerError> {
         if positions.len() > POSITIONS_PER_REQUEST_MAX {
             let reason =
                 format!("{} positions, at most {POSITIONS_PER_REQUEST_MAX} are allowed", positions.len());
@@ -233,14 +238,15 @@ impl Monitoring<'_> {
         handle: &NodeHandle,
         positions: &[ReadPosition],
         reads_max: usize,
-    ) -> Vec<Option<Unread>> {
+    ) -> Vec<Option<UnreadRecords>> {
         let catalogue = handle.catalogue();
         let led = self.served_groups(handle);
         let backlog = |ReadPosition { log, committed }: &ReadPosition| {
             place::current_group(handle, &catalogue, *log).ok().filter(|group| led.contains(group))?;
             let (reader, marks) = handle.readers().reader_with_marks(*log)?;
             let first = committed.unwrap_or(Offset::ZERO).max(marks.log_start(&reader));
-            // A group with a commit beyond the end is stuck, or skips records. It has no lag that could be 0.
+            // A consumer group with a commit beyond the end is stuck, or skips records. It has no lag that
+            // could be 0.
             let end = Some(reader.end()).filter(|end| first <= *end)?;
             Some(Backlog { first, end, is_compacted: first < marks.goal().keys, reader })
         };
@@ -280,7 +286,7 @@ impl Monitoring<'_> {
                 // The request before this one may have read it.
                 if known.lock().is_due(&backlog, now) {
                     let found = backlog.read(archive.as_ref()).await.unwrap_or(FirstRecord::Unreadable);
-                    known.lock().times.insert(backlog.key(), Remembered { found, read: now, asked: now });
+                    known.lock().times.insert(backlog.key(), TimeCacheEntry { found, read: now, asked: now });
                 }
             }
             drop(turn);

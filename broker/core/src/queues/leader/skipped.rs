@@ -1,11 +1,20 @@
-//! Decides which skipped records `retention.finished` may remove: those that another queue has finished.
+//! The channel setting `retention.finished` removes a record once all work queues of its log are past it. But
+//! a share group may have a *filter*, which skips records by a header. If every filter has skipped a record,
+//! no worker has ever seen it. So a skipped record may be removed only if another queue has finished it. This
+//! module checks that.
 //!
-//! 1. A queue holds its log from the start of its [`FilterHistory`] on. That is replicated, so nothing here must survive.
-//! 2. Its leader reads the log from there, up to the first record that any queue has not finished.
-//! 3. It releases records until it meets an *unclaimed* one: it has skipped that record, and no [`Witness`] has finished it.
-//! 4. It reports that record, and reads it again when the witnesses have changed.
+//! 1. A queue remembers which filters it has applied to which offsets, in its [`FilterHistory`]. Retention
+//!    keeps all records from the start of that history on. That history is replicated, so no state of this
+//!    module needs to survive a failover.
+//! 2. The queue's leader reads the log from there, up to the first record that any queue has not finished.
+//! 3. The leader moves the start of the history forward, and so frees records for retention, until it meets
+//!    an *unclaimed* record: its own queue has skipped the record, and no other queue (a [`Witness`]) has
+//!    finished it.
+//! 4. The leader reports that record to operators, and reads it again when the witnesses have changed, or
+//!    after a minute.
 //!
-//! The witnesses are applied states in the same raft group, and a finished job stays a fact. So a late result is still true.
+//! The witnesses are applied states in the same raft group, and a finished job stays finished. So a late
+//! result is still true.
 
 use std::time::Duration;
 
@@ -22,7 +31,7 @@ use super::{QueueLeader, TICK, Task};
 use crate::error::BrokerError;
 use crate::queues::jobs::Job;
 use crate::queues::pages::Access;
-use crate::queues::pending_state::Now;
+use crate::queues::pending_state::ClockReadings;
 
 /// Most pages of one check. Then other queues get their turn.
 const PAGES_MAX: usize = 64;
@@ -39,7 +48,7 @@ struct Witness {
 
 /// Where a check has ended, and why. No earlier record is unclaimed.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::queues) enum Checked {
+pub(in crate::queues) enum CheckOutcome {
     /// At a record that is unfinished, or cannot be read yet.
     Waits(Offset),
     /// After its last page.
@@ -50,9 +59,9 @@ pub(in crate::queues) enum Checked {
 /// What the leader of one queue remembers of its checks.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
-    /// None begins earlier. `Duration::MAX` while one runs.
+    /// No check begins before this time. `Duration::MAX` while a check runs.
     next_at: Duration,
-    /// The time and the witnesses of the last one.
+    /// The time and the witnesses of the last check.
     last: (Duration, Vec<Witness>),
     pub(super) unclaimed: Option<Offset>,
     pub(super) error: Option<String>,
@@ -68,7 +77,9 @@ pub(in crate::queues) fn needs_checks(catalogue: &Catalogue, channel: &Channel) 
 
 impl QueueLeader {
     /// Call it while the pending state equals the stored queue.
-    pub(super) fn begin_check(&mut self, handle: &NodeHandle, now: Now) {
+    pub(super) fn begin_check(&mut self, handle: &NodeHandle, now: ClockReadings) {
+        debug_assert!(self.state.is_stored(), "a check of skipped records relies only on applied decisions");
+
         let checks = &mut self.checks;
         let own = &self.state.queue.filters;
         if now.clock < checks.next_at {
@@ -98,11 +109,13 @@ impl QueueLeader {
         );
     }
 
-    pub(super) fn end_check(&mut self, result: Result<Checked, BrokerError>, now: Now) {
+    pub(super) fn end_check(&mut self, result: Result<CheckOutcome, BrokerError>, now: ClockReadings) {
+        debug_assert_eq!(self.checks.next_at, Duration::MAX, "only the running check has a result");
+
         let (end, pause, unclaimed) = match result {
-            Ok(Checked::Waits(end)) => (end, TICK, None),
-            Ok(Checked::Continues(end)) => (end, Duration::ZERO, None),
-            Ok(Checked::Unclaimed(offset)) => (offset, TICK, Some(offset)),
+            Ok(CheckOutcome::Waits(end)) => (end, TICK, None),
+            Ok(CheckOutcome::Continues(end)) => (end, Duration::ZERO, None),
+            Ok(CheckOutcome::Unclaimed(offset)) => (offset, TICK, Some(offset)),
             Err(_) => (Offset::ZERO, TICK, None),
         };
 
@@ -133,14 +146,14 @@ impl Task {
         })?
     }
 
-    /// Searches `from..end` for the first unclaimed record. An aborted record is none.
+    /// Searches `from..end` for the first unclaimed record. An aborted record is never unclaimed.
     async fn check(
         &self,
         mut from: Offset,
         end: Offset,
         own: &FilterHistory,
         witnesses: &[Witness],
-    ) -> Result<Checked, BrokerError> {
+    ) -> Result<CheckOutcome, BrokerError> {
         // What a witness has seen and does not hold needs no read.
         let released = witnesses.iter().filter(|one| one.from <= from);
         from = released.map(|one| one.filters.start().unwrap_or(end)).fold(from, Offset::max);
@@ -153,7 +166,7 @@ impl Task {
 
         for _ in 0..PAGES_MAX {
             if from >= end || seeded!(ReleaseUnclaimed) {
-                return Ok(Checked::Waits(end));
+                return Ok(CheckOutcome::Waits(end));
             }
 
             let page = self
@@ -163,12 +176,12 @@ impl Task {
                 .await?;
 
             if let Some(record) = page.records.iter().map(|(record, _)| record).find(is_unclaimed) {
-                return Ok(Checked::Unclaimed(record.offset));
+                return Ok(CheckOutcome::Unclaimed(record.offset));
             } else if page.next <= from {
-                return Ok(Checked::Waits(from));
+                return Ok(CheckOutcome::Waits(from));
             }
             from = page.next;
         }
-        Ok(Checked::Continues(from.min(end)))
+        Ok(CheckOutcome::Continues(from.min(end)))
     }
 }

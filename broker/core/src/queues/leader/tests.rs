@@ -14,7 +14,7 @@ async fn a_round_waits_no_longer_than_the_last_one_took() {
     let took = Duration::from_millis(2);
     effects.sleep(took).await;
 
-    Awaited::after_round(&effects, begun, 2).gather(&effects, &mut inbox, &mut vec![any_job()]).await;
+    ExpectedJobs::after_round(&effects, begun, 2).gather(&effects, &mut inbox, &mut vec![any_job()]).await;
 
     assert_eq!(effects.now(), begun + took * 2);
 }
@@ -25,7 +25,7 @@ async fn a_round_that_waits_gets_no_more_jobs_than_the_limit() {
     let effects = Effects::paused();
     let (sender, mut inbox) = mpsc::channel(JOBS_MAX);
     (0..JOBS_MAX).for_each(|_| sender.try_send(any_job()).unwrap());
-    let awaited = Awaited { jobs: 2 * JOBS_MAX, until: effects.after(GATHER_MAX) };
+    let awaited = ExpectedJobs { jobs: 2 * JOBS_MAX, until: effects.after(GATHER_MAX) };
     let mut jobs = vec![any_job()];
 
     awaited.gather(&effects, &mut inbox, &mut jobs).await;

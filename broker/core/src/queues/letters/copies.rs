@@ -1,9 +1,13 @@
-//! Delivers a retried record from its dead letter, if its log no longer has it.
+//! When a work queue gives a record up, it writes a *dead letter* to another channel, which can have a copy
+//! of the record. An operator may retry the record after its own log has removed it. The queue then delivers
+//! the copy in the dead letter.
 //!
-//! 1. A take finds no record at the offset. It asks for the copy, and tries the record again later.
-//! 2. Beside the rounds, the leader of the letter's log returns the letter. Its place is in the state of the queue, so nobody
-//!    can forge one.
-//! 3. The next take delivers the record at its old offset. No log gets it a second time, so no other reader sees it again.
+//! 1. A *take* (a worker's request for records) finds no record at the offset. It asks for the copy, and
+//!    tries the record again later.
+//! 2. In the background, the leader of the letter's log returns the letter. The state of the queue says where
+//!    the letter is, so no client can forge a letter.
+//! 3. The next take delivers the record at its old offset. The record is not appended to any log again, so no
+//!    other reader sees it twice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

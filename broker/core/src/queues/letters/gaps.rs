@@ -1,11 +1,16 @@
-//! Asks the leaders of logs with letters which of these still exist.
+//! When a work queue gives a record up, it writes a *dead letter* to another channel. That letter may be the
+//! only copy of the record, but the dead-letter channel can lose letters too, and may have its leader on
+//! another node. So this node asks the leaders of the letters' logs which letters still exist.
 //!
-//! 1. The timer collects the letters that may be the only copies of jobs, now or after `retention.finished`.
-//! 2. The leader of each log names the offsets that may have gaps: those that it has compacted, or copied from another log.
-//! 3. It reads each letter among these offsets once, and again after a further compaction.
+//! 1. The node's timer for queues collects the letters that may be the only copies of their records. That
+//!    includes the letters of records that the setting `retention.finished` will remove.
+//! 2. The leader of each dead-letter log names the offsets that may have gaps: the offsets that it has
+//!    compacted, or copied from another log.
+//! 3. The leader reads each letter among these offsets once, and again after a further compaction.
 //! 4. The timer repeats the question after each change of the channel, and every 10 s.
 //!
-//! The leader confirms only a new answer with a majority. So a repetition wakes no hibernated group.
+//! The leader asks a majority to confirm an answer only if the answer is new. So a repeated question wakes no
+//! idle raft group.
 //!
 //! Not here: what the answers mean for retention ([`NodeHandle::first_without_copy`]), and for a queue (`super::lost`).
 
@@ -35,7 +40,8 @@ const REFRESH: Duration = Duration::from_secs(10);
 /// A leader begins no further read for one answer after this time.
 const READ_TIME: Duration = Duration::from_millis(200);
 
-/// Asks for the queues of the `led` groups, unless the last questions still have the `turn`. That has the next refresh.
+/// Asks for the queues of the `led` raft groups, unless the last questions still have the `turn`. The `turn`
+/// holds the time of the next refresh.
 pub(in crate::queues) fn ask_leaders(
     queues: WorkQueues<'_>,
     handle: &NodeHandle,
@@ -117,7 +123,7 @@ impl WorkQueues<'_> {
             log_barrier(handle, group, log, self.context.limits().request).await?;
         }
 
-        let gaps = gaps_of(handle, log).ok_or_else(|| not_ready!("log {log}"))?;
+        let gaps = gaps_of(handle, log).ok_or_else(|| not_ready!("{log:#}"))?;
         let mut pages = Pages::new(log, Isolation::Uncommitted);
         let mut exist = Vec::new();
         let deadline = effects.after(READ_TIME);

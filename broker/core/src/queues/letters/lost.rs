@@ -1,11 +1,17 @@
-//! Finds the dead letters that have lost both their record and their letter.
+//! When a work queue gives a record up, it writes a *dead letter* to another channel, and remembers both
+//! places. If both the record and its copy in the letter are gone, no operator can retry the record, and the
+//! queue must count it as lost. This module finds such dead letters.
 //!
-//! 1. A dead letter is *exposed* if it is below the start of its log, or if the log may have a gap at its offset.
-//! 2. The timer looks for exposed ones without a copy, or whose letters are [gone](super::gaps).
-//! 3. A search reads their records, and then pauses. The task of the queue counts those without one as removed.
+//! 1. A dead letter is *exposed* if its record is below the log start, or if the log may have a gap at the
+//!    record's offset, such as after compaction.
+//! 2. The node's timer for queues looks for exposed dead letters that have no copy of the record, or whose
+//!    letters are [gone](super::gaps).
+//! 3. A search tries to read their records from the log. It then pauses for at least 10 s, to limit the load.
+//!    The task of the queue counts the missing records as removed.
 //!
-//! Neither a record nor a letter returns, so an old answer is safe. Without an answer nothing counts. Nor does a letter in a
-//! deleted channel, because an operator may restore that.
+//! Neither a record nor a letter ever returns, so an old answer is safe. Without an answer, nothing counts as
+//! lost. A letter in a deleted channel does not count as lost either, because an operator may restore that
+//! channel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +32,9 @@ const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_se
 /// Between these, the pause is so many times as long as the reads.
 const REST: u32 = 50;
 
-/// Begins a search for the queues of the `led` groups, unless the last one still has the `turn`. That has the records which
-/// earlier ones have found in segments that only the archive has. These never change.
+/// Begins a search for the queues of the `led` raft groups, unless the last one still has the `turn`. The
+/// `turn` holds the records that earlier searches have found in segments that only the archive has. These
+/// segments never change.
 pub(in crate::queues) fn search(
     queues: WorkQueues<'_>,
     handle: &NodeHandle,
@@ -61,7 +68,7 @@ pub(in crate::queues) fn search(
     }));
 }
 
-/// The queues of the `led` groups that have dead letters.
+/// The queues of the `led` raft groups that have dead letters.
 pub(super) fn with_dead_letters(handle: &NodeHandle, led: &BTreeSet<GroupId>) -> Vec<QueueLocation> {
     let mut all = Vec::new();
     for &group in led {

@@ -1,6 +1,11 @@
-//! The contents of a dead letter: a copy of the record, and after its headers a *notice* that says why it was given up.
+//! When a work queue gives a record up, it writes a *dead letter* to another channel. The reader of the
+//! letter needs to know which record that was, and why it was given up. So each letter has headers with these
+//! facts, the *notice*. If the share group copies records and the record fits, the letter also has its key,
+//! value and headers. The notice follows the record's own headers. This module builds and reads letters.
 //!
-//! The first six headers of a notice are those of KIP-1191. Only a letter with the whole record has the record's time.
+//! The first six headers of a notice are the headers of KIP-1191. The notice has a header with the record's
+//! time only if the letter has the whole record. So that header shows whether the letter can replace the
+//! record.
 
 use bytes::Bytes;
 use tidelog_messages::protocol::FailureReport;
@@ -9,7 +14,7 @@ use tidelog_state::queues::Failure;
 use tidelog_wire::batch::{AnyBatch, BatchLimits, Codec};
 use tidelog_wire::ids::{LeaderEpoch, Offset, Partition, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT, Pushed, Record, RecordHeader};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT, PushOutcome, Record, RecordHeader};
 
 /// Precedes the name of each header of a notice.
 const PREFIX: &str = "__dlq.errors.";
@@ -20,7 +25,7 @@ const SEPARATOR: &str = ": ";
 
 /// A record that waits for its letter.
 #[derive(Clone, Debug)]
-pub(in crate::queues) struct Dead {
+pub(in crate::queues) struct DeadRecord {
     pub(in crate::queues) offset: Offset,
     pub(in crate::queues) deliveries: u32,
     pub(in crate::queues) failure: Failure,
@@ -42,7 +47,7 @@ pub(in crate::queues) fn notice(
     group: &str,
     channel: &Channel,
     partition: Partition,
-    dead: &Dead,
+    dead: &DeadRecord,
 ) -> Vec<RecordHeader> {
     let FailureReport { message, exit_code, output } = dead.report.clone().unwrap_or_default();
     let separator = if message.is_empty() { "" } else { SEPARATOR };
@@ -130,7 +135,7 @@ pub(in crate::queues) fn builder() -> BatchBuilder {
 pub(in crate::queues) fn push(batch: &mut BatchBuilder, time: TimestampMs, record: &Record) -> bool {
     let headers: Vec<_> =
         record.headers.iter().map(|header| (header.key.as_ref(), header.value.as_deref())).collect();
-    batch.push(time, record.key.as_deref(), record.value.as_deref(), &headers) == Ok(Pushed::Taken)
+    batch.push(time, record.key.as_deref(), record.value.as_deref(), &headers) == Ok(PushOutcome::Taken)
 }
 
 /// A batch that has only this record, at its offset. `None` if no batch is large enough.

@@ -1,8 +1,9 @@
-//! What operators do with dead letters: list, retry and discard them.
+//! When a work queue gives a record up, it writes a notice, the *dead letter*, to another channel. Operators
+//! need to list, retry and discard such records, and a repeated request must not retry a record twice.
 //!
-//! The queue itself remembers each record that it has given up, and where its letter is. A retry takes the record from that
-//! list in the same entry that makes it a waiting one. So no record is retried twice, and neither a reader nor a writer of
-//! the dead-letter channel has any effect on a retry.
+//! So the queue itself lists each record that it has given up, with the place of its letter. A retry removes
+//! the record from that list and makes it wait for a worker, both in one raft entry. Readers and writers of
+//! the dead-letter channel have no effect on a retry.
 //!
 //! Not here: writing letters (`super::writing`), and delivering their copies (`super::copies`).
 
@@ -28,7 +29,7 @@ use super::writing::bytes_of;
 use crate::error::{BrokerError, not_ready};
 use crate::forwarding::PAYLOAD_BYTES_MAX;
 use crate::place::log_barrier;
-use crate::queues::jobs::{Job, Settling};
+use crate::queues::jobs::{Job, SettleJob};
 use crate::queues::pages::Pages;
 use crate::queues::{QueueLocation, WorkQueues};
 
@@ -89,8 +90,8 @@ impl WorkQueues<'_> {
         Ok(listed)
     }
 
-    /// Retries or discards the dead letters of `group` with these offsets, in a log that this node leads. To discard them, the
-    /// client also needs `delete` on the group.
+    /// Retries or discards the dead letters of `group` with these offsets, in a log that this node leads. To
+    /// discard them, the client also needs `delete` on the share group.
     pub async fn settle(
         self,
         group: &str,
@@ -137,7 +138,7 @@ impl WorkQueues<'_> {
 
         self.context.admit_changes(1).await?;
         let settled =
-            self.ask(place, |to| Job::Settle(Settling { offsets, action, starts, compacted }, to)).await;
+            self.ask(place, |to| Job::Settle(SettleJob { offsets, action, starts, compacted }, to)).await;
         let of = format!("share group {} in {}", quoted(group), handle.describe_log(log));
         self.record_settling(action, &of, settled.as_ref()).await?;
         settled
@@ -224,7 +225,7 @@ impl WorkQueues<'_> {
             .open()?
             .readers()
             .read_queues(group, key.log, |queues| queues.all().get(&key).map(read));
-        Ok(found.ok_or_else(|| not_ready!("log {}", key.log))?.unwrap_or_default())
+        Ok(found.ok_or_else(|| not_ready!("{:#}", key.log))?.unwrap_or_default())
     }
 
     /// Answers `QueueRequest::ReadLetters`: at least the first letter, and more up to 2 MiB.
@@ -240,7 +241,7 @@ impl WorkQueues<'_> {
 
         let handle = self.context.open()?;
         log_barrier(handle, self.context.led_group(handle, log)?, log, self.context.limits().request).await?;
-        let end = handle.reader(log).ok_or_else(|| not_ready!("log {log}"))?.end();
+        let end = handle.reader(log).ok_or_else(|| not_ready!("{log:#}"))?.end();
         let mut pages = Pages::new(log, Isolation::Uncommitted);
         for offset in offsets.into_iter().take(DEAD_LETTERS_PER_REQUEST_MAX) {
             let letter = if offset < end { pages.decoded(self, offset).await? } else { None };

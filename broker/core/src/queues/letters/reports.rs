@@ -1,8 +1,9 @@
-//! Encrypts the report of a worker while it waits in its queue for a letter. Error output often quotes the record, and raft
-//! entries and checkpoints have the queue.
+//! A worker's failure report often quotes the record. The report waits in the queue until the *dead letter*
+//! (the notice that the record was given up) is written, so it gets into raft entries and checkpoints. In an
+//! encrypted channel, that would leak plain text. So this module encrypts the report while it waits.
 //!
-//! An encrypted report has the message [`ENCRYPTED`]. Its output is the whole original, sealed with a key of the queue's channel,
-//! in base64.
+//! An encrypted report has the message [`ENCRYPTED`]. Its output is the whole original report, sealed with a
+//! key of the queue's channel, in base64.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;

@@ -1,21 +1,39 @@
-//! Dead letters: each record that is given up is written to the group's dead-letter channel, once.
+//! A record that a queue has given up is *dead*. It must get a notice, its *letter*, in the dead-letter
+//! channel of its share group, the *target*. A failover must neither lose the letter nor write it twice. The
+//! queue and the target may be in different raft groups, and a leader may fail at any step. So the queue uses
+//! an outbox:
 //!
-//! 1. An entry of the queue fixes one batch in its *outbox*: the dead records, the target log, a producer id and a sequence.
-//! 2. The leader appends the batch as an idempotent producer. A new leader sends the same one, and the target knows it.
-//! 3. Only after the acknowledgement does an entry finish the records. It notes where their letters are.
+//! 1. An entry of the queue fixes one batch in its *outbox*: the dead records, the target log, a producer id
+//!    and a sequence number.
+//! 2. The leader appends the batch as an idempotent producer. A new leader sends the same batch, and the
+//!    target recognizes the duplicate.
+//! 3. Only after the acknowledgement does another entry finish the records. That entry notes where their
+//!    letters are.
 //!
-//! The leader acts for the principal that has chosen the channel. Each step checks that this principal may read the records
-//! and write to the target, with a catalogue that a majority has confirmed.
+//! The queue abandons a fixed batch, and fixes a new batch, if the target no longer knows the producer or was
+//! replaced, or if the letters no longer fit. A record may then get a second letter.
 //!
-//! With `retention.finished`, a letter becomes the only copy of its record. So it has the whole record, or the record stays
-//! dead. Full disks take letters only while retention waits for the oldest dead record, and that one goes first. Later ones
-//! would use up its space, and free none. A batch that is already fixed must go before it, because the target may have it.
-//! They also take letters while dead records keep a queue at its limit, because it could finish no delayed record then.
+//! The leader acts for the principal that has chosen the target. Each step checks that this principal may
+//! read the records and write to the target. A majority first confirms that this node knows the current
+//! permissions and settings.
 //!
-//! A backup notes all queues before any log end. So it has the letter of each record that it shows as finished.
+//! The channel setting `retention.finished` removes finished records, so a letter becomes the only copy of
+//! its record. The letter must then have the whole record, or the record stays dead. (A share group can turn
+//! these copies off.) With this setting, letters may use the last space of full disks in only two cases:
 //!
-//! While the target is missing, is compacted or takes no batch, the records stay dead. A record is finished without a letter only if
-//! a majority has confirmed that the group has no target.
+//! - Retention waits for the oldest dead record. Its letter goes first, because later letters would use up
+//!   the space and free none. Only a batch that is already fixed must go before it, because the target may
+//!   have that batch.
+//! - Dead records keep a queue at its limit of unfinished records. Until they get their letters, the queue
+//!   cannot deliver the delayed records for which retention may wait.
+//!
+//! A backup copies the state of all queues before it reads any log end. So the backup has the letter of each
+//! record that it shows as finished.
+//!
+//! While the target is missing or accepts no batch, the records stay dead. They also stay dead if the letters
+//! have copies and the target is compacted. This module finishes a record without a letter only if a majority
+//! has confirmed that the share group has no target. An operator can also retry or discard a record whose
+//! letter cannot be written.
 
 use std::sync::Arc;
 
@@ -32,7 +50,7 @@ use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_HEADERS_MAX};
 use tidelog_wire::records::Record;
 
-use super::notices::{self, Dead, has_copy, notice, only_notice, original, with_copy, without_value};
+use super::notices::{self, DeadRecord, has_copy, notice, only_notice, original, with_copy, without_value};
 use super::reports;
 use crate::error::BrokerError;
 use crate::forwarding::PAYLOAD_BYTES_MAX;
@@ -45,20 +63,22 @@ use crate::queues::settings::{COPIES, DEAD_LETTERS, ShareSettings};
 const FRAMING_BYTES: usize = 24;
 
 /// A dead record, with the earlier letter that has its copy.
-pub(in crate::queues) type Unwritten = (Dead, Option<Letter>);
+pub(in crate::queues) type UnwrittenLetter = (DeadRecord, Option<Letter>);
 
 /// The next change of a queue with dead records.
 #[derive(Debug)]
 pub(in crate::queues) struct Step {
     /// These records are finished. Each has the place of its letter, and whether that has the whole record.
     pub(in crate::queues) finished: Vec<(Offset, Option<Letter>, bool)>,
-    /// The new outbox. `None` if the group has no target.
+    /// The new outbox. `None` if the share group has no target.
     pub(in crate::queues) outbox: Option<Outbox>,
 }
 
 impl Step {
     /// The target has the batch of `outbox` at `base`. The `copied` letters have their whole record.
-    fn stored(outbox: &Outbox, base: Offset, dead: &[Unwritten], copied: Vec<bool>) -> Self {
+    fn stored(outbox: &Outbox, base: Offset, dead: &[UnwrittenLetter], copied: Vec<bool>) -> Self {
+        debug_assert_eq!(copied.len(), dead.len(), "the batch has one letter for each dead record");
+
         let finished = dead.iter().zip(copied).zip(0..).map(|(((dead, _), has_copy), number)| {
             (dead.offset, Some((outbox.target, base.plus(number))), has_copy)
         });
@@ -99,7 +119,7 @@ pub(in crate::queues) async fn advance(
     queues: WorkQueues<'_>,
     key: QueueKey,
     outbox: Option<Outbox>,
-    dead: Vec<Unwritten>,
+    dead: Vec<UnwrittenLetter>,
     is_awaited: bool,
 ) -> Result<Step, String> {
     let handle = queues.context.open().map_err(|error| error.to_string())?;
@@ -187,7 +207,7 @@ impl<'a> Origin<'a> {
     }
 
     /// Chooses the next batch: as many letters as fit, and at least one.
-    async fn fix(&self, last: Option<Outbox>, dead: &[Unwritten]) -> Result<Step, String> {
+    async fn fix(&self, last: Option<Outbox>, dead: &[UnwrittenLetter]) -> Result<Step, String> {
         let Some(name) = &self.settings.dead_letters else {
             return Ok(Step {
                 finished: dead.iter().map(|(dead, _)| (dead.offset, None, false)).collect(),
@@ -253,7 +273,7 @@ impl<'a> Origin<'a> {
     }
 
     /// Appends the batch of `outbox`. Gives the batch up if the target cannot have it, so that the next step fixes another.
-    async fn send(&self, outbox: Outbox, dead: &[Unwritten]) -> Result<Step, String> {
+    async fn send(&self, outbox: Outbox, dead: &[UnwrittenLetter]) -> Result<Step, String> {
         let Outbox { target: log, producer, sequence, .. } = outbox;
         let unfixed = Outbox { producer: ProducerId::ZERO, offsets: Vec::new(), ..outbox };
         let abandoned = Step { finished: Vec::new(), outbox: Some(unfixed) };
@@ -328,7 +348,7 @@ impl<'a> Origin<'a> {
     /// The batch with one letter for each record, and which of them have a copy. `None` if they no longer fit.
     async fn batch(
         &self,
-        dead: &[Unwritten],
+        dead: &[UnwrittenLetter],
         target: &Target<'_>,
         stamp: ProducerStamp,
     ) -> Result<Option<(Bytes, Vec<bool>)>, String> {
@@ -352,7 +372,7 @@ impl<'a> Origin<'a> {
         &self,
         pages: &mut Pages,
         target: &Target<'_>,
-        dead: &Dead,
+        dead: &DeadRecord,
         copy: Option<Letter>,
     ) -> Result<Option<Record>, String> {
         let node = self.queues.context.attached().map_err(|error| error.to_string())?;
@@ -363,7 +383,7 @@ impl<'a> Origin<'a> {
         }
 
         let report = dead.report.clone().map(|stored| reports::original(node, self.log, stored));
-        let headers = notice(self.group, self.channel, self.log.partition, &Dead { report, ..*dead });
+        let headers = notice(self.group, self.channel, self.log.partition, &DeadRecord { report, ..*dead });
         let Some(record) = self.record(pages, dead, copy).await.map_err(|error| error.to_string())? else {
             return Ok(Some(Record {
                 offset: dead.offset,
@@ -386,11 +406,12 @@ impl<'a> Origin<'a> {
         Ok(Some(if fits(&letter) { letter } else { only_notice(letter) }))
     }
 
-    /// The record for a letter. `None` if the group copies none, or if neither the log nor an earlier letter has it.
+    /// The record for a letter. `None` if the share group copies none, or if neither the log nor an earlier
+    /// letter has it.
     async fn record(
         &self,
         pages: &mut Pages,
-        dead: &Dead,
+        dead: &DeadRecord,
         copy: Option<Letter>,
     ) -> Result<Option<Record>, BrokerError> {
         if !self.settings.copies_records {

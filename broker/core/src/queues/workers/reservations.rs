@@ -1,21 +1,30 @@
-//! Keeps a last attempt alone at a Kafka client that has sessions on several nodes. Java merges their answers into one poll.
+//! On its last attempt, a record must be delivered alone, so that another record cannot make it fail. But a
+//! Kafka client has sessions on several nodes, and the Java client merges their answers into one poll. So the
+//! nodes must agree that only one of them delivers to this member of the share group.
 //!
-//! 1. A node with such a record *reserves* the member: it draws a ticket, and tells all nodes. They then give it no records.
-//! 2. Each node answers whether the member is *clear* there: it holds no lock, and none is being made.
-//! 3. The node delivers once all are clear, unless it knows of a lower ticket. Until then it asks again.
-//! 4. The node renews the reservation while the member holds the record. It ends with the acknowledgement or the lock, when
-//!    another worker has taken the record, or when the queue fails.
+//! 1. A node with such a record *reserves* the member: it draws a *ticket*, a number above all tickets that
+//!    it knows for this member, and tells all nodes. The other nodes then give the member no records.
+//! 2. Each node answers whether the member is *clear* there: the member holds no lock, and no lock is being
+//!    made for it.
+//! 3. The node delivers once the member is clear on all nodes, unless the node knows of a lower ticket. Until
+//!    then it asks again.
+//! 4. The node renews the reservation while the member holds the record. The reservation ends with the
+//!    acknowledgement or with the lock, when another worker has taken the record, or when the queue fails.
 //!
-//! Two nodes never deliver at once. A node that hears of a ticket before it locks a record obeys the lower ticket. A node that
-//! hears of it later answers that the member is not clear. The tickets are those of Lamport's bakery algorithm.
+//! As long as all nodes answer, two nodes never deliver at once. A node that hears of a ticket before it
+//! locks a record obeys the lower ticket. A node that hears of the ticket later answers that the member is
+//! not clear. The tickets work as in Lamport's bakery algorithm ("A New Solution of Dijkstra's Concurrent
+//! Programming Problem", 1974).
 //!
-//! All of this is in memory, and lapses after [`LEASE`]. A silent node counts as clear. So a fault stops no worker.
+//! Reservations exist only in memory, and lapse after [`LEASE`]. A silent node counts as clear. So a fault
+//! stops no worker, but the record may then not be alone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{Reservation, TypedRequest, typed};
 use tidelog_node::runtime::NodeHandle;
@@ -24,8 +33,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tokio::sync::watch;
 
 use crate::error::BrokerError;
-use crate::mutex::Mutex;
-use crate::queues::{Shared, WorkQueues};
+use crate::queues::{WorkQueues, WorkQueuesState};
 
 /// How long a reservation of another node holds. The timers of queues renew it well before.
 const LEASE: Duration = Duration::from_secs(2);
@@ -51,7 +59,7 @@ struct State {
     /// The number of [`Turn`]s.
     turns: usize,
     highest_ticket: u64,
-    own: Own,
+    own: OwnReservation,
     others: BTreeMap<NodeId, Lease>,
     /// When the [`FAILURE_PAUSE`] of a log ends.
     paused: BTreeMap<LogId, Duration>,
@@ -59,7 +67,7 @@ struct State {
 
 /// The reservation of this node, with its ticket.
 #[derive(Clone, Copy, Debug, Default)]
-enum Own {
+enum OwnReservation {
     #[default]
     None,
     Waiting(u64),
@@ -138,7 +146,7 @@ impl Member {
     /// A turn for records that need not be alone. `None` while another node has reserved the member.
     pub(in crate::queues) fn share(&self, queues: WorkQueues<'_>) -> Option<Turn<'_>> {
         let own = std::mem::take(&mut self.state.lock().own);
-        if let Own::Waiting(ticket) | Own::Used(ticket) = own {
+        if let OwnReservation::Waiting(ticket) | OwnReservation::Used(ticket) = own {
             self.announce(queues, ticket, true);
         }
 
@@ -162,8 +170,8 @@ impl Member {
         let is_first =
             state.first_other(queues.context.effects().now()).is_none_or(|other| (ticket, here) < other);
         (is_clear_here && is_clear_elsewhere && is_first).then(|| {
-            state.turns = state.turns + 1;
-            state.own = Own::Used(ticket);
+            state.turns += 1;
+            state.own = OwnReservation::Used(ticket);
             Turn(self)
         })
     }
@@ -171,8 +179,8 @@ impl Member {
     /// Ends the reservation under which the member has got a record.
     pub(in crate::queues) fn has_acknowledged(&self, queues: WorkQueues<'_>) {
         let mut state = self.state.lock();
-        if let Own::Used(ticket) = state.own {
-            state.own = Own::None;
+        if let OwnReservation::Used(ticket) = state.own {
+            state.own = OwnReservation::None;
             drop(state);
             self.announce(queues, ticket, true);
         }
@@ -181,10 +189,10 @@ impl Member {
     /// Renews the reservation under which the member has got a record, or ends it if its lock is gone.
     pub(in crate::queues) fn renew(&self, queues: WorkQueues<'_>, handle: &NodeHandle) {
         let mut state = self.state.lock();
-        let Own::Used(ticket) = state.own else { return };
+        let OwnReservation::Used(ticket) = state.own else { return };
         let is_over = state.is_clear(handle);
         if is_over {
-            state.own = Own::None;
+            state.own = OwnReservation::None;
         }
         drop(state);
         self.announce(queues, ticket, is_over);
@@ -204,11 +212,11 @@ impl Member {
     /// A ticket serves for one delivery, so the nodes take turns.
     fn draw_ticket(&self) -> u64 {
         let mut state = self.state.lock();
-        if let Own::Waiting(ticket) = state.own {
+        if let OwnReservation::Waiting(ticket) = state.own {
             return ticket;
         }
         state.highest_ticket = state.highest_ticket.saturating_add(1);
-        state.own = Own::Waiting(state.highest_ticket);
+        state.own = OwnReservation::Waiting(state.highest_ticket);
         state.highest_ticket
     }
 
@@ -227,7 +235,7 @@ impl Member {
 }
 
 /// Sends a reservation to all nodes. Returns whether it was sent, and none has answered that the member is busy.
-async fn tell(shared: &Shared, request: TypedRequest<bool>) -> bool {
+async fn tell(shared: &WorkQueuesState, request: TypedRequest<bool>) -> bool {
     let effects = shared.own.effects();
     let Some(_turn) = effects.by(effects.after(ANSWER_MAX), shared.table.reservations.acquire()).await else {
         return false;

@@ -1,7 +1,9 @@
-//! Finds out where the logs of a channel begin and end, and which node serves each.
+//! A search must know where each log of a channel begins and ends, and which node serves the log. This module
+//! asks the nodes.
 //!
-//! Each node answers for all logs that it leads, with one quorum round for each raft group. So the cost hardly depends
-//! on the number of partitions, and a search includes everything that was acknowledged before it.
+//! Each node answers for all logs that it leads, with one quorum round for each raft group. So the cost
+//! hardly depends on the number of partitions, and a search includes everything that was acknowledged before
+//! it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +35,8 @@ impl Records<'_> {
     ) -> Vec<Option<(NodeId, LogBounds)>> {
         let effects = self.context.effects();
         let &Search { generation, partition, .. } = search;
-        // An old leader has old ends. Only the question for a registry (`registries`) makes no use of them.
+        // A deposed leader would report old log ends, so a quorum confirms them. Only the probe for a schema
+        // registry (`registries`) does not use the ends.
         let is_probe = |position: &SearchPosition| position.lacks_leader && position.partitions.is_empty();
         let confirms = search.count > 0 || !search.position.as_ref().is_some_and(is_probe);
         let request = &typed::log_bounds(generation, partition, confirms);

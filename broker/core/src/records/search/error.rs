@@ -1,4 +1,5 @@
-//! Why a part of a search has no result. The search itself goes on, and its page names the part.
+//! One unreadable part of a channel should not end a whole search. These errors say why a part has no result.
+//! The search goes on, and its page names the part.
 
 use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::NodeId;

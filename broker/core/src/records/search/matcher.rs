@@ -1,7 +1,8 @@
-//! Decides whether a record matches, and copies those that do.
+//! A search may examine millions of records, so rejecting a record must be cheap. This module decides whether
+//! a record matches, and copies the matching records.
 //!
-//! The cheap tests come first: the bytes of a whole batch, then time, headers and raw bytes. A schema is used only if
-//! these leave the result open, or if the record is returned.
+//! The cheap tests come first: the bytes of a whole batch, then time, headers and raw bytes. The matcher
+//! decodes a record with its schema only if these tests leave the result open, or if the record is returned.
 
 use memchr::memmem::Finder;
 use tidelog_messages::protocol::{BrowsedRecord, Decoded, Excerpt, FoundRecord, RecordFilter};

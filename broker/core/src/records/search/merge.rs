@@ -1,17 +1,20 @@
-//! Merges the scans of all partitions into a page. It does no I/O.
+//! A search returns the records of all partitions in the order of their times, but it can scan only a few
+//! partitions at once. This module merges the scans into a page. It does no I/O.
 //!
-//! The partitions wait in the order of their next times. The first one gives its next item to the page. If it has none,
-//! it needs a scan, and the next few get one at the same time.
+//! The partitions wait in the order of their next times. The first partition gives its next *item* to the
+//! page: a matching record, or a range of offsets that could not be examined. If it has no item, it needs a
+//! scan, and the next few partitions get a scan at the same time.
 //!
-//! Items that miss the page are dropped, and the position stays in front of them. It keeps their time. So each step
-//! advances, also if it can read only a few of many partitions.
+//! Items that do not fit into the page are dropped, and the position of the search (the remaining offsets of
+//! each partition) stays in front of them. The position remembers their time, so the next request knows which
+//! partition to scan first. So each request advances, even if it can read only a few of many partitions.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use tidelog_messages::protocol::{
-    LogBounds, NextTime, Remainder, Scan, ScanItem, Scanned, Search, SearchPage, SearchPosition, SearchStart,
-    UnavailablePartitions,
+    LogBounds, NextTime, Remainder, Scan, ScanItem, ScanResult, Search, SearchPage, SearchPosition,
+    SearchStart, UnavailablePartitions,
 };
 use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{LogId, NodeId, Offset, Partition};
@@ -36,7 +39,7 @@ struct Source {
     rest: Range<Offset>,
     next: NextTime,
     items: VecDeque<ScanItem>,
-    /// The same behind the items.
+    /// The remaining offsets and their next time, once all `items` are in the page.
     after: (Range<Offset>, NextTime),
     /// Its scans in this step.
     scans: u32,
@@ -197,12 +200,12 @@ impl<'a> Merge<'a> {
     }
 
     /// Takes the results of scans, and moves items to the page until the next one is unknown.
-    pub(super) fn add(&mut self, results: Vec<(Partition, Result<Scanned, ErrorText>)>) {
+    pub(super) fn add(&mut self, results: Vec<(Partition, Result<ScanResult, ErrorText>)>) {
         for (partition, result) in results {
             let Some(Some(source)) = self.sources.get_mut(index(partition)) else { continue };
             self.order.remove(&(source.rank(self.search.backward), partition));
             match result {
-                Ok(Scanned { items, rest, time }) => {
+                Ok(ScanResult { items, rest, time }) => {
                     if source.next == NextTime::Failed {
                         source.next = NextTime::Unknown;
                     }
@@ -243,8 +246,8 @@ impl<'a> Merge<'a> {
             }
         }
 
-        self.page_bytes = self.page_bytes + size;
-        self.waiting_bytes = self.waiting_bytes - size;
+        self.page_bytes += size;
+        self.waiting_bytes -= size;
         self.is_full =
             self.page.records.len() >= narrow(self.search.count.into()) || self.page.gaps.len() >= GAPS_MAX;
         self.order.pop_first();

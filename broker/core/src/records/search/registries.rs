@@ -1,7 +1,10 @@
-//! Searches in a cluster where only some nodes have a schema registry, such as during the restarts that add it.
+//! Sometimes only some nodes have a schema registry, such as during the restarts that add it. A search must
+//! not silently miss records on the other nodes.
 //!
-//! A leader without one reports the records that it cannot decode, unless its scan is `raw`. A step makes the scans `raw`
-//! if no node has a registry. There, binary data that only begins like an id causes no false alarm.
+//! So a leader without a registry reports each record that names a schema as unexamined, if the result
+//! depends on its decoded key or text. But if no node has a registry, binary data that only begins like a
+//! schema id would cause false alarms. So the node that runs the search first asks the other nodes. If none
+//! of those that answer has a registry, it makes their scans `raw`: they compare only the stored bytes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,13 +1,17 @@
-//! Examines a part of one log on its leader, forward or backward.
+//! A search should move only matching records over the network. So the leader of a log examines a part of the
+//! log itself, forward or backward:
 //!
-//! 1. Read batches as a consumer does. So the archive, compaction, transactions and permissions need no code here.
-//! 2. Decompress and filter them on a thread that may block. Repeat until a limit is reached.
+//! 1. It reads batches as a consumer does. So the archive, compaction, transactions and permissions need no
+//!    code here.
+//! 2. It decompresses and filters the batches on a thread that may block. It repeats both steps until it
+//!    reaches a limit.
 //!
-//! A log can only be read forward. So a backward scan guesses a window that one read covers, and examines that in reverse.
-//! The window grows over offsets without records, and shrinks if the read ends early.
+//! A log can only be read forward. So a backward scan guesses a *window* of offsets that one read covers, and
+//! examines the window in reverse. The window grows over offsets without records, and shrinks if the read
+//! ends early.
 //!
-//! A producer chooses the records, so everything has a limit: the bytes that are decompressed and returned, the time,
-//! and the scans that run at once.
+//! A hostile producer could write records that are expensive to examine, so everything has a limit: the bytes
+//! that are decompressed and returned, the time, and the scans that run at once.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_messages::access::Operation;
-use tidelog_messages::protocol::{Isolation, Scan, ScanItem, Scanned, SearchGap};
+use tidelog_messages::protocol::{Isolation, Scan, ScanItem, ScanResult, SearchGap};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{Offset, TimestampMs};
@@ -29,7 +33,7 @@ use crate::effects::{Deadline, Effects};
 use crate::error::{BrokerError, not_ready};
 use crate::fairness::FairPermit;
 use crate::records::Records;
-use crate::records::fetch::{FetchLimits, Fetched, LogFetch, NoBudget, range_of};
+use crate::records::fetch::{FetchLimits, FetchedBatches, LogFetch, NoBudget, range_of};
 
 /// Scans that run at once. Each holds one read, and one decompressed batch.
 pub(crate) const SCANS_MAX: usize = 4;
@@ -49,7 +53,7 @@ const CLOCK_EVERY: usize = 32;
 
 impl Records<'_> {
     /// Examines at least one offset, or fails. It ends before offsets that it cannot read, and the next scan reports them.
-    pub(crate) async fn scan(self, scan: Scan) -> Result<Scanned, BrokerError> {
+    pub(crate) async fn scan(self, scan: Scan) -> Result<ScanResult, BrokerError> {
         let log = scan.log;
         let asked = scan.offsets.clone();
         let effects = self.context.effects();
@@ -62,7 +66,7 @@ impl Records<'_> {
         let mut scanner = Box::new(Scanner {
             _turn: turn.ok_or_else(|| not_ready!("a thread for a search"))?,
             matcher: Matcher::new(scan.filter.clone(), self.decoder_for(&scan.filter)),
-            found: Scanned { items: Vec::new(), rest, time: None },
+            found: ScanResult { items: Vec::new(), rest, time: None },
             window: u64::from(scan.count).max(1),
             work_left: if scan.is_first { FIRST_SCAN_BYTES } else { SCAN_BYTES },
             bytes: 0,
@@ -100,7 +104,7 @@ impl Records<'_> {
         }
 
         if scanner.found.rest == asked && !asked.is_empty() {
-            return Err(not_ready!("the next batch of log {log}"));
+            return Err(not_ready!("the next batch of {log:#}"));
         }
         Ok(scanner.found)
     }
@@ -122,7 +126,12 @@ impl Records<'_> {
         Ok(first.min(end).max(start))
     }
 
-    async fn read_for(self, scan: &Scan, offset: Offset, bytes_max: usize) -> Result<Fetched, BrokerError> {
+    async fn read_for(
+        self,
+        scan: &Scan,
+        offset: Offset,
+        bytes_max: usize,
+    ) -> Result<FetchedBatches, BrokerError> {
         let isolation = if scan.filter.uncommitted { Isolation::Uncommitted } else { Isolation::Committed };
         let fetch = LogFetch { log: scan.log, offset, bytes_max, any_replica: false, isolation };
         let limits = FetchLimits { bytes_min: 1, bytes_max, wait: Duration::ZERO };
@@ -136,7 +145,7 @@ impl Records<'_> {
 struct Scanner {
     scan: Scan,
     matcher: Matcher,
-    found: Scanned,
+    found: ScanResult,
     /// The offsets of the next backward read.
     window: u64,
     /// Decompressed bytes that it may still examine. 0 also after any other limit.
@@ -198,7 +207,7 @@ impl Scanner {
             Some(ScanItem::Gap(last)) if last.code == code => {
                 last.start = last.start.min(start);
                 last.end = last.end.max(end);
-                last.count = last.count + count;
+                last.count += count;
                 self.pass(offsets);
             }
             _ => {
@@ -232,8 +241,8 @@ impl Scanner {
     }
 
     /// Examines the batches of a read at `from`, as far as the limits allow.
-    async fn add(&mut self, from: Offset, fetched: Fetched) -> Result<(), BrokerError> {
-        let Fetched { mut batches, next_offset, .. } = fetched;
+    async fn add(&mut self, from: Offset, fetched: FetchedBatches) -> Result<(), BrokerError> {
+        let FetchedBatches { mut batches, next_offset, .. } = fetched;
         let end = self.found.rest.end;
         batches.retain(|batch| range_of(batch).is_none_or(|(first, _)| first < end));
         if self.scan.backward {

@@ -5,7 +5,9 @@ use tidelog_messages::protocol::FailureReport;
 use tidelog_state::command::Command;
 use tidelog_state::logs::LogCommand;
 use tidelog_state::outcome::Outcome;
-use tidelog_state::queues::{Failure, Outbox, QueueChange, QueueCommand, QueueKey, RecordState, Unfinished};
+use tidelog_state::queues::{
+    Failure, Outbox, QueueChange, QueueCommand, QueueKey, RecordState, UnfinishedRecord,
+};
 use tidelog_wire::ids::TimestampMs;
 
 use super::*;
@@ -24,8 +26,14 @@ impl Jobs {
         let handle = self.node.handle();
         let mut stored = self.stored();
         let state = RecordState::Dead(Failure::Rejected);
-        let dead =
-            Unfinished { state, deliveries: 1, failures: 1, is_suspect: false, batch_max: None, copy: None };
+        let dead = UnfinishedRecord {
+            state,
+            deliveries: 1,
+            failures: 1,
+            is_suspect: false,
+            batch_max: None,
+            copy: None,
+        };
         stored.set(Offset(0), Some(dead));
 
         let outbox = Some(Outbox { sequence: 0, offsets: vec![Offset(0)], ..stored.outbox.take().unwrap() });
@@ -42,7 +50,7 @@ impl Jobs {
         let queues = self.broker.queues();
         let limits = TakeLimits { records_max: 9, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false };
         let taken = queues
-            .take(NAME, &worker(2), &[self.log], limits, queues.pending(), &mut Counted::default())
+            .take(NAME, &worker(2), &[self.log], limits, queues.pending(), &mut CountingBudget::default())
             .await;
         records(taken.unwrap().logs.remove(0).1.unwrap().batches)
     }
@@ -123,7 +131,7 @@ async fn a_large_job_is_retried_from_its_letter_after_its_log_has_lost_it() {
     let value = vec![7; 5_000_000];
     assert_eq!(
         builder.push(TimestampMs(17), Some(b"key"), Some(&value), &[(b"trace", Some(b"1"))]),
-        Ok(Pushed::Taken)
+        Ok(PushOutcome::Taken)
     );
 
     jobs.broker.records().produce(jobs.log, builder.build(None).unwrap().into_bytes()).await.unwrap();

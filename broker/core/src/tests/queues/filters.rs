@@ -16,7 +16,7 @@ impl Jobs {
         for letter in types.as_bytes().chunks(1) {
             let mut headers = vec![(&b"other"[..], Some(&b"a"[..])), (&b"type"[..], Some(letter))];
             headers.extend(due.as_ref().map(|time| (DELIVER_AT.as_bytes(), Some(time.as_bytes()))));
-            assert_eq!(builder.push(TimestampMs(0), Some(b"key"), None, &headers), Ok(Pushed::Taken));
+            assert_eq!(builder.push(TimestampMs(0), Some(b"key"), None, &headers), Ok(PushOutcome::Taken));
         }
         self.broker.records().produce(self.log, builder.build(None).unwrap().into_bytes()).await.unwrap();
     }
@@ -30,8 +30,9 @@ impl Jobs {
         queues.subscribe(group, "jobs", vec![(log, Offset(start))]).await.unwrap();
 
         let limits = TakeLimits { records_max: 100, bytes_max: 1 << 20, wait: PROMPT, asks_in_turn: false };
-        let taken =
-            queues.take(group, &worker, &[log], limits, queues.pending(), &mut Counted::default()).await;
+        let taken = queues
+            .take(group, &worker, &[log], limits, queues.pending(), &mut CountingBudget::default())
+            .await;
         let ranges = taken.unwrap().logs.remove(0).1.unwrap().ranges.into_iter();
         let all = ranges.map(|range| Acknowledgement { first: range.first, last: range.last, kind: Accept });
         queues.acknowledge(group, &worker, log, all.collect(), None).await.unwrap();

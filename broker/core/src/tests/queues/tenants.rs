@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidelog_state::queues::{NEVER, Queue, RecordState, Unfinished};
+use tidelog_state::queues::{NEVER, Queue, RecordState, UnfinishedRecord};
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::TimestampMs;
 
@@ -108,7 +108,7 @@ async fn a_tenant_with_its_share_of_unfinished_records_stops_only_its_own_queues
     }
 
     let mut full = Queue::at(Offset(65_536), TimestampMs::ZERO);
-    let waiting = Unfinished {
+    let waiting = UnfinishedRecord {
         state: RecordState::Waiting(NEVER),
         deliveries: 1,
         failures: 1,
@@ -134,7 +134,14 @@ async fn a_tenant_with_its_share_of_unfinished_records_stops_only_its_own_queues
     let limits = TakeLimits { records_max: 1, bytes_max: 1 << 20, wait: Duration::ZERO, asks_in_turn: false };
     let taken = eve
         .queues()
-        .take("eve-0", &worker(1), &[jobs.log], limits, eve.queues().pending(), &mut Counted::default())
+        .take(
+            "eve-0",
+            &worker(1),
+            &[jobs.log],
+            limits,
+            eve.queues().pending(),
+            &mut CountingBudget::default(),
+        )
         .await;
     assert_eq!(taken.unwrap().logs, []);
     assert_eq!(jobs.take(&worker(2), 1_000).await.len(), 1_000);

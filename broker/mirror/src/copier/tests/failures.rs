@@ -8,9 +8,9 @@ use tidelog_state::command::Command;
 use tidelog_state::mirrors::{CopyNote, LogsCommand};
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::{Offset, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
-use crate::copier::feed::Wanted;
+use crate::copier::feed::NextFetch;
 use crate::copier::session::Target;
 use crate::copier::upstream::Upstream;
 use crate::scripted::{Fixture, Log, NAME, Script};
@@ -19,7 +19,7 @@ use crate::source::SourceError;
 /// A control batch at offset 1, with a record of type 9.
 fn unknown_control() -> Vec<u8> {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(builder.push(TimestampMs(0), Some(&[0, 0, 0, 9]), Some(&[0; 6]), &[]), Ok(Pushed::Taken));
+    assert_eq!(builder.push(TimestampMs(0), Some(&[0, 0, 0, 9]), Some(&[0; 6]), &[]), Ok(PushOutcome::Taken));
     let mut bytes = builder.build(None).unwrap().into_bytes().to_vec();
     bytes[7] = 1;
     bytes[22] = 48;
@@ -214,7 +214,7 @@ async fn a_log_that_stores_nothing_holds_two_answers_and_delays_no_other_one() {
     let upstream = Upstream::new(&fixture.mirrors, NAME, "first");
     // Each batch exceeds the limit, so a partition gets one only as the first of a response.
     let [slow, quick] = [0, 1].map(|partition| {
-        upstream.feed("broker:0", false).subscribe(Wanted {
+        upstream.feed("broker:0", false).subscribe(NextFetch {
             target: Target { topic: "orders".into(), id: tidelog_wire::ids::ChannelUuid(0), partition },
             leader_epoch: 0,
             from: Offset::ZERO,

@@ -295,9 +295,9 @@ async fn a_reader_may_neither_copy_nor_yield_commits() {
 
 /// Two hours pass in a second.
 #[derive(Debug, Default)]
-struct Hurried(SystemClock);
+struct FastClock(SystemClock);
 
-impl Clock for Hurried {
+impl Clock for FastClock {
     fn now(&self) -> Duration {
         self.0.now() * 7_200
     }
@@ -321,7 +321,7 @@ async fn a_copied_offset_outlasts_a_younger_one_of_a_client() {
 
     let limits = Limits { groups: GroupSettings { offsets_kept: Duration::ZERO, ..LIMITS.groups }, ..LIMITS };
     let handle = &fixture.mirrors.handle;
-    let effects = Effects { clock: Arc::new(Hurried::default()), ..Effects::system() };
+    let effects = Effects { clock: Arc::new(FastClock::default()), ..Effects::system() };
     let hurried = Arc::new(Broker::new(NodeId(0), limits, BTreeSet::new(), handle.metrics(), effects));
     hurried.attach(handle.clone());
 

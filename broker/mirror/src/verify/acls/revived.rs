@@ -1,12 +1,16 @@
-//! A failback copies no permissions. So a user who has lost one here would have it again at the source.
+//! Finds the permissions that users would regain by a failback.
 //!
-//! For each allowance of the source on a returning channel or group:
+//! A failback returns the clients to the *source*, the cluster from which they had moved here, but copies no
+//! permissions. So a user who has lost a permission in this cluster would have it again at the source.
 //!
-//! | this cluster | result |
+//! This module judges each allowance of the source on a returning channel, consumer group or share group. A
+//! problem fails the check, and a remark does not.
+//!
+//! | state of this cluster | result |
 //! |---|---|
-//! | has withdrawn its copy | a problem |
-//! | never had a copy, and has no such rule for the channel | a problem. Only a remark if no rule can mean the same, or if the ACL may be for the mirror's user, who must write now |
-//! | has a denial of its own that the source lacks | a problem. Only a remark for the denial of a role, whose users nobody knows |
+//! | An operator has withdrawn the mirror's copy of the allowance. | A problem. |
+//! | The allowance is for a channel, was never copied, and no rule here allows the same. | A problem. It is only a remark if no rule of tidelog can express the ACL, or if the ACL may be for the mirror's user, who must write to the source now. |
+//! | This cluster has a denial of its own that the source lacks. | A problem. It is only a remark for the denial of a role, because nobody knows the users of a role. |
 
 use std::collections::BTreeSet;
 
@@ -16,7 +20,7 @@ use tidelog_messages::kafka::{AclDescription, DescribeAclsResource};
 use tidelog_state::access::Acls;
 
 use super::{Copies, Names, Scope, has, kafka_ignores_host, scopes_in, without_rule};
-use crate::jobs::{Found, JobError};
+use crate::jobs::{Findings, JobError};
 use crate::source::printable;
 
 impl<'a> Copies<'a> {
@@ -28,7 +32,7 @@ impl<'a> Copies<'a> {
         copied: &Acls,
         resources: &[DescribeAclsResource],
         is_tidelog: bool,
-        found: &mut Found,
+        found: &mut Findings,
     ) {
         let of_source = scopes_in(resources, is_tidelog);
         let sides = Sides { rules, copied, of_source: &of_source, is_tidelog };

@@ -1,16 +1,19 @@
-//! Which segments the archive had at the last look, for the logs that this node leads.
+//! Remembers which segments the archive has, for the logs that this node leads. So a pass need not list the
+//! whole store.
 //!
-//! A copy counts if it has a valid manifest, all its pieces, and the chains of the local segment. So after an
-//! unsafe recovery, the copy of another history does not count.
+//! A copy consists of pieces and a manifest that describes them. It counts if its manifest is valid, all
+//! pieces exist, and it has the same chains as the local segment. A *chain* is a running hash of a log's
+//! history. So after an unsafe recovery, the copy of another history does not count.
 //!
-//! A store may lose objects at any time. So this memory only says what to do next. Removals from the nodes and
-//! backups ask the store again. Another leader may remove segments, too. So the knowledge about a log ends with
-//! the term in which this node leads it.
+//! A store may lose objects at any time. So this memory only says what to do next. A removal from the nodes
+//! and a backup ask the store again. Another leader may remove segments, too. So the node forgets what it
+//! knows about a log when its term as the leader ends.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_archive::{ArchivedSegment, PieceBytes, StoredLog};
 use tidelog_engine::log::{LogReader, OldSegments};
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term, TimestampMs};
@@ -19,7 +22,6 @@ use tokio::sync::Notify;
 use super::coverage::CopiedCheckpoint;
 use super::kept_backups::KeptBackups;
 use crate::maintenance::limits::{Limits, Removal};
-use crate::mutex::locked;
 use crate::runtime::{ArchiveContents, InBackup};
 
 /// The archived segments of each log. Shared by the task that archives and the one that removes old
@@ -36,7 +38,7 @@ pub(in crate::maintenance) struct ArchivedLogs {
 
 /// A verified copy of a segment of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Copied {
+pub(super) struct VerifiedCopy {
     pub(super) segment: ArchivedSegment,
     pub(super) bytes: u64,
     /// It has no record that a compaction up to this offset removes.
@@ -45,7 +47,7 @@ pub(super) struct Copied {
 
 /// What a manifest says of an archived segment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Details {
+pub(super) struct SegmentDetails {
     pub(super) bytes: u64,
     /// Append time of the last record. `None` if the manifest is lost: then the segment expires with the next.
     pub(super) appended: Option<TimestampMs>,
@@ -56,7 +58,7 @@ struct LogCopies {
     /// The term in which the archive was listed, and the time of the last listing. `None`: not yet.
     listed: Option<(Term, Duration)>,
     /// By first offset.
-    copied: BTreeMap<Offset, Copied>,
+    copied: BTreeMap<Offset, VerifiedCopy>,
     /// Found in the archive, and not compared yet.
     found: BTreeSet<ArchivedSegment>,
     /// The log starts that the archive has recorded.
@@ -78,18 +80,18 @@ impl ArchivedLogs {
 
     /// Has records removed from the nodes soon, after their copies were read back.
     pub(in crate::maintenance) fn ask_removal(&self, log: LogId, limits: Limits, removal: Removal) {
-        if locked(&self.logs).entry(log).or_default().removal.replace((limits, removal)).is_none() {
+        if self.logs.lock().entry(log).or_default().removal.replace((limits, removal)).is_none() {
             self.ask();
         }
     }
 
     pub(super) fn take_removal(&self, log: LogId) -> Option<(Limits, Removal)> {
-        locked(&self.logs).get_mut(&log)?.removal.take()
+        self.logs.lock().get_mut(&log)?.removal.take()
     }
 
     /// Whether the archive was asked for this log in this term.
     pub(super) fn knows(&self, log: LogId, term: Term) -> bool {
-        locked(&self.logs).get(&log).and_then(|known| known.listed).is_some_and(|(listed, _)| listed == term)
+        self.logs.lock().get(&log).and_then(|known| known.listed).is_some_and(|(listed, _)| listed == term)
     }
 
     /// Records what the archive lists for a log in a term and at a time, and forgets everything older.
@@ -100,13 +102,14 @@ impl ArchivedLogs {
         StoredLog { segments, starts }: StoredLog,
     ) {
         let found = segments.into_iter().collect();
-        locked(&self.logs)
+        self.logs
+            .lock()
             .insert(log, LogCopies { listed: Some(listed), found, starts, ..LogCopies::default() });
     }
 
     /// Up to `count` logs whose listings are the oldest, and at least `age` old. They count as listed `now`.
     pub(super) fn next_to_list(&self, now: Duration, age: Duration, count: usize) -> Vec<LogId> {
-        let mut logs = locked(&self.logs);
+        let mut logs = self.logs.lock();
         let listed = logs.iter_mut().filter_map(|(log, known)| Some((&mut known.listed.as_mut()?.1, *log)));
         let mut due: Vec<_> = listed.filter(|(at, _)| now.saturating_sub(**at) >= age).collect();
         due.sort_unstable();
@@ -119,22 +122,22 @@ impl ArchivedLogs {
 
     /// Takes a new listing. A copy that it does not show with all its bytes no longer counts as verified.
     pub(super) fn compare(&self, log: LogId, StoredLog { segments, starts }: StoredLog, pieces: &PieceBytes) {
-        let mut logs = locked(&self.logs);
+        let mut logs = self.logs.lock();
         let Some(known) = logs.get_mut(&log) else { return };
         known.found = segments.into_iter().collect();
         known.starts = starts;
-        known.copied.retain(|base, Copied { segment, bytes, .. }| {
+        known.copied.retain(|base, VerifiedCopy { segment, bytes, .. }| {
             pieces.get(&(log, *base, segment.chain_end)) == Some(bytes) && known.found.remove(segment)
         });
     }
 
     /// Forgets the logs that this node no longer leads.
     pub(super) fn retain(&self, is_led: impl Fn(LogId) -> bool) {
-        locked(&self.logs).retain(|log, _| is_led(*log));
+        self.logs.lock().retain(|log, _| is_led(*log));
     }
 
-    pub(super) fn add(&self, copied: Copied) {
-        let mut logs = locked(&self.logs);
+    pub(super) fn add(&self, copied: VerifiedCopy) {
+        let mut logs = self.logs.lock();
         let known = logs.entry(copied.segment.log).or_default();
         known.found.remove(&copied.segment);
         known.copied.insert(copied.segment.base, copied);
@@ -142,15 +145,15 @@ impl ArchivedLogs {
 
     /// Forgets a segment. Returns whether it was known.
     pub(super) fn discard(&self, segment: &ArchivedSegment) -> bool {
-        let mut logs = locked(&self.logs);
+        let mut logs = self.logs.lock();
         let Some(known) = logs.get_mut(&segment.log) else { return false };
         let is_copied = known.copied.get(&segment.base).is_some_and(|copied| copied.segment == *segment);
         known.found.remove(segment) || is_copied && known.copied.remove(&segment.base).is_some()
     }
 
     /// The verified copy of the segment `base`.
-    pub(super) fn copy(&self, log: LogId, base: Offset) -> Option<Copied> {
-        locked(&self.logs).get(&log)?.copied.get(&base).copied()
+    pub(super) fn copy(&self, log: LogId, base: Offset) -> Option<VerifiedCopy> {
+        self.logs.lock().get(&log)?.copied.get(&base).copied()
     }
 
     /// Whether the archive has a verified copy of the segment `base`.
@@ -160,31 +163,31 @@ impl ArchivedLogs {
 
     /// Whether the archive lists a segment `base` that is not compared yet.
     pub(super) fn lists(&self, log: LogId, base: Offset) -> bool {
-        locked(&self.logs).get(&log).is_some_and(|known| known.found.iter().any(|found| found.base == base))
+        self.logs.lock().get(&log).is_some_and(|known| known.found.iter().any(|found| found.base == base))
     }
 
     /// The recorded starts, unless they are just `start`.
     pub(super) fn other_starts(&self, log: LogId, start: Offset) -> Option<Vec<Offset>> {
-        let starts = locked(&self.logs).get(&log)?.starts.clone();
+        let starts = self.logs.lock().get(&log)?.starts.clone();
         (!starts.iter().copied().eq(Some(start).filter(|start| *start > Offset::ZERO))).then_some(starts)
     }
 
     pub(super) fn set_start(&self, log: LogId, start: Offset) {
-        if let Some(known) = locked(&self.logs).get_mut(&log) {
+        if let Some(known) = self.logs.lock().get_mut(&log) {
             known.starts = Some(start).filter(|start| *start > Offset::ZERO).into_iter().collect();
         }
     }
 
     /// The verified copies of the segments that have records at or above `start`.
     pub(super) fn above(&self, log: LogId, start: Offset) -> Vec<ArchivedSegment> {
-        let logs = locked(&self.logs);
+        let logs = self.logs.lock();
         let copied = logs.get(&log).into_iter().flat_map(|known| known.copied.values());
         copied.map(|copied| copied.segment).filter(|segment| segment.end > start).collect()
     }
 
     /// The archived segments that have no record at or above `start`, in order.
     pub(super) fn below(&self, log: LogId, start: Offset) -> Vec<ArchivedSegment> {
-        let logs = locked(&self.logs);
+        let logs = self.logs.lock();
         let Some(known) = logs.get(&log) else { return Vec::new() };
         let all = known.copied.values().map(|copied| &copied.segment).chain(&known.found);
         let mut below: Vec<_> = all.filter(|segment| segment.end <= start).copied().collect();
@@ -195,7 +198,7 @@ impl ArchivedLogs {
 
     /// Whether this node has asked the archive for the segments of a log.
     pub(in crate::maintenance) fn has_listed(&self, log: LogId) -> bool {
-        locked(&self.logs).get(&log).is_some_and(|known| known.listed.is_some())
+        self.logs.lock().get(&log).is_some_and(|known| known.listed.is_some())
     }
 
     /// The append time of the oldest record of a log that only the nodes have. May block on a file.
@@ -208,19 +211,19 @@ impl ArchivedLogs {
     }
 
     pub(super) fn checkpoint(&self, group: GroupId) -> Option<CopiedCheckpoint> {
-        locked(&self.checkpoints).get(&group).copied()
+        self.checkpoints.lock().get(&group).copied()
     }
 
     pub(super) fn set_checkpoint(&self, group: GroupId, copied: CopiedCheckpoint) {
-        locked(&self.checkpoints).insert(group, copied);
+        self.checkpoints.lock().insert(group, copied);
     }
 
     pub(super) fn backups(&self) -> Option<Arc<KeptBackups>> {
-        locked(&self.backups).clone()
+        self.backups.lock().clone()
     }
 
     pub(super) fn set_backups(&self, backups: Arc<KeptBackups>) {
-        *locked(&self.backups) = Some(backups);
+        *self.backups.lock() = Some(backups);
     }
 }
 
@@ -230,10 +233,10 @@ impl ArchiveContents for ArchivedLogs {
     }
 
     fn safe_until(&self, log: LogId, start: Offset) -> Offset {
-        let logs = locked(&self.logs);
+        let logs = self.logs.lock();
         let Some(known) = logs.get(&log) else { return start };
         let first = known.copied.range(..=start).next_back().map_or(start, |(base, _)| *base);
-        let reach = |until: Offset, (base, copied): (&Offset, &Copied)| {
+        let reach = |until: Offset, (base, copied): (&Offset, &VerifiedCopy)| {
             if *base <= until { until.max(copied.segment.end) } else { until }
         };
         known.copied.range(first..).fold(start, reach)
@@ -254,8 +257,8 @@ mod tests {
         ArchivedSegment { log: LOG, base, end, chain_start: Chain(base.get()), chain_end: Chain(end.get()) }
     }
 
-    fn copied(base: u64, end: u64) -> Copied {
-        Copied { segment: segment(base, end), bytes: 100, compacted_to: Offset::ZERO }
+    fn copied(base: u64, end: u64) -> VerifiedCopy {
+        VerifiedCopy { segment: segment(base, end), bytes: 100, compacted_to: Offset::ZERO }
     }
 
     fn stored(segments: Vec<ArchivedSegment>) -> StoredLog {

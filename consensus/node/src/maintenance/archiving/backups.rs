@@ -1,7 +1,9 @@
-//! The steps of backups that run on this node.
+//! Runs the steps of backups on this node. A *step* saves one raft group, and the backup tool requests it
+//! from the leader.
 //!
-//! A step may take hours, so it runs as a task, and each request for it only returns how far it is. A step
-//! ends when its tool stops asking. It has no durable state: a new leader begins it again.
+//! A step may take hours, which is too long for one request. So the step runs as a task, and each request
+//! only returns its progress. A step is cancelled if the tool has not asked for a minute. A step has no
+//! durable state: a new leader begins it again.
 //!
 //! Not here: what a step does (`super::saving`).
 
@@ -14,7 +16,7 @@ use tidelog_state::cluster::events::{Cause, quoted};
 use tidelog_wire::ids::GroupId;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
-use super::saving::Saving;
+use super::saving::BackupStepRunner;
 use super::uploading::Uploader;
 use crate::runtime::{ABANDONED_AFTER, BackupRequest};
 
@@ -98,7 +100,7 @@ impl Backups {
 
         let (shown, progress) = watch::channel(BackupProgress::Working { segments: 0, waits_for: None });
         let name = step.name.clone();
-        let saving = Saving::run(
+        let saving = BackupStepRunner::run(
             self.uploader.clone(),
             Arc::clone(&self.completing),
             step,

@@ -1,16 +1,18 @@
-//! Tells a later restore up to which time the archive has each group, and which groups nobody has archived.
+//! After the loss of a cluster, a restore must know how current the archive is. Coverage reports say up to
+//! which time the archive has each raft group, and which groups nobody has archived.
 //!
 //! Every node with an archive replaces its coverage report every [`REPORT_EVERY`]:
-//! - **As a leader** it notes its applied index. Once the store has a checkpoint with that index, the checkpoint was current
-//!   at that time.
-//! - **As a witness** it expects a report from the leader of each group, but only after [`PATIENCE_MS`] in which it has had a
-//!   majority, the time of the cluster and the store without a break. So a restart or an outage that stops all nodes makes no
-//!   group overdue, unless no leader has ever reported it.
+//! - **As the leader** of a raft group, the node notes its applied index and the time. Once the store has a
+//!   checkpoint with that index, the archive has the group up to that time.
+//! - **As a witness** for all groups, the node expects a report from the leader of each group. Otherwise the
+//!   group is *overdue*. The node first waits for [`PATIENCE_MS`], during which it must, without a break,
+//!   reach a majority of the nodes, agree with them on the time, and reach the store. So a restart, or an
+//!   outage that stops all nodes, makes no group overdue, unless no leader has ever reported that group.
 //!
-//! A node continues its stored report after a restart, so a group stays overdue until a leader archives it. A node that leaves
-//! its archive makes all groups overdue there.
+//! A node continues its stored report after a restart, so a group stays overdue until a leader archives it. A
+//! node that stops using an archive marks all groups as overdue in that archive.
 //!
-//! Not here: the object (`tidelog-archive`), and copying checkpoints (`super`).
+//! Not here: the stored object (`tidelog-archive`), and copying checkpoints (`super`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -101,7 +103,8 @@ impl Tracker {
         let expected = TimestampMs(now.get().saturating_sub(PATIENCE_MS));
         for group in groups {
             if *self.known_since.entry(*group).or_insert(now) <= expected {
-                // Any report fulfils this. Without one, a restore could not tell when the archive of the group ends.
+                // Any report of a leader meets this expectation. Without a report, a restore could not tell
+                // when the archive of the group ends.
                 self.report.entry(*group).or_default().expected.get_or_insert(TimestampMs(0));
             }
             if *self.watched_since.entry(*group).or_insert(now) <= expected {

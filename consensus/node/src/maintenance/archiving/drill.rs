@@ -1,17 +1,22 @@
-//! Restore drills: at regular intervals, a node restores an archived segment and compares it with the log.
+//! Restore drills. A broken archive must not stay unnoticed until somebody needs it. So at regular intervals,
+//! a node restores an archived segment and compares it with the log.
 //!
-//! 1. It chooses an archived segment of a log that this node leads, also one that the nodes no longer have.
-//! 2. It downloads the segment into a folder of its own. That verifies every byte, and the chain at both ends.
-//!    It decrypts each encrypted batch with the key files of the archive.
-//! 3. It compares the chain at the end with the one that the running log has there. If only the archive has
-//!    the segment, the chains of its successors lead to the running log.
-//! 4. It deletes the copy, and shows how long the archived records of these logs would take at this speed.
+//! 1. The node chooses an archived segment of a log that this node leads, even a segment that the nodes no
+//!    longer have.
+//! 2. It downloads the segment into a folder of its own. That verifies every byte, and the *chain* (the
+//!    running hash of the log's history) at both ends. It decrypts each encrypted batch with the key files of
+//!    the archive.
+//! 3. It compares the chain at the end with the chain that the running log has at that offset. If only the
+//!    archive has the segment, the chains of its successors lead to the running log.
+//! 4. It deletes the copy, and shows how long a restore of the archived records of its logs would take at
+//!    this speed.
 //!
-//! A drill also fails if the archived segments do not reach back to the log start. A segment that a client could not read
-//! gets a drill of its own, without waiting for the interval.
+//! A drill also fails if the archived segments do not reach back to the log start. A segment that a client
+//! could not read gets a drill of its own, without waiting for the interval.
 //!
-//! Each result is an event. If a drill fails and the node still has the segment, it copies it again. The catalogue
-//! keeps the failure until a later drill or a backup has read these records back. So each drill begins with the
+//! Each result is an event in the cluster's list of events. If a regular drill fails and the node still has
+//! the segment, the node uploads the segment again. The catalogue (the cluster's replicated metadata) keeps
+//! the failure until a later drill or a backup has read these records back. So each drill begins with the
 //! records that failed before. If the store is only unavailable, the drill is repeated.
 
 use std::io;
@@ -20,15 +25,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_archive::{ArchiveError, ArchivedSegment, Check, download};
+use tidelog_archive::{ArchiveError, ArchivedSegment, CheckDepth, download};
 use tidelog_engine::log::LogError;
 use tidelog_engine::storage::OpenMode;
 use tidelog_messages::protocol::{Drill, EventKind};
 use tidelog_state::cluster::events::{FailedDrill, Topic};
 use tidelog_wire::ids::{Chain, LogId, Offset};
 
-use super::{Archiving, keys};
-use crate::maintenance::scheduler::Led;
+use super::{Archiver, keys};
+use crate::maintenance::scheduler::LedLog;
 use crate::runtime::ReplicaError;
 
 /// Folder of the data directory for the restored segment.
@@ -38,7 +43,7 @@ const FIRST_AFTER: Duration = Duration::from_secs(600);
 /// Least time between two drills that failed reads cause.
 const DOUBT_PAUSE: Duration = Duration::from_secs(10);
 
-impl Archiving {
+impl Archiver {
     /// Restores the segment that a client could not read. Only that drill decides whether the archive is damaged.
     pub(super) async fn drill_if_doubted(&mut self) -> Result<(), ReplicaError> {
         let doubted = self.node.archive_state(|state| state.doubted).flatten();
@@ -47,7 +52,7 @@ impl Archiving {
         };
         let led = self.scheduler.led_logs().logs.iter().find(|led| led.log == log).copied();
 
-        if let Some(Led { term, .. }) = led {
+        if let Some(LedLog { term, .. }) = led {
             if !self.archived.knows(log, term) {
                 return Ok(());
             }
@@ -77,7 +82,7 @@ impl Archiving {
     }
 
     /// Carries out a drill if one is due.
-    pub(super) async fn drill_if_due(&mut self, led: &[Led]) -> Result<(), ReplicaError> {
+    pub(super) async fn drill_if_due(&mut self, led: &[LedLog]) -> Result<(), ReplicaError> {
         if self.node.archive_state(|state| std::mem::take(&mut state.repeats_drills)) == Some(true) {
             self.repeat_failed_drills().await?;
         }
@@ -93,7 +98,7 @@ impl Archiving {
         let choice = u64::try_from(now.as_millis()).unwrap_or(0) ^ self.node.identity().node.get();
         let mut segments = Vec::new();
         let mut all = 0_u64;
-        for Led { log, term, .. } in led.iter().copied() {
+        for LedLog { log, term, .. } in led.iter().copied() {
             let of_log = match self.restorable(log).await? {
                 Ok(of_log) => of_log,
                 // The listing of this log has failed.
@@ -134,7 +139,7 @@ impl Archiving {
                 self.fail(log, base..end, &error);
                 self.drill_at = Some(now.saturating_add(every));
                 keys::store_of_channel(&self.node, &self.archive, log.generation).await?;
-                self.uploader.secure(log, base, Check::Contents).await?;
+                self.uploader.secure(log, base, CheckDepth::Contents).await?;
             }
         }
 

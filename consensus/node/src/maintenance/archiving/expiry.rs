@@ -1,32 +1,34 @@
-//! Removes old records that only the archive has, once the settings of their channel no longer keep them.
+//! Retention sees only the segments on the nodes, but the oldest records of a log may be only in the archive.
+//! This step removes such records once the settings of their channel no longer keep them.
 //!
 //! As long as all records of a log are on the nodes, retention decides by their segments
-//! (`crate::maintenance::retention`). Here the same limits count for the archived segments below them,
-//! the oldest first. The proposal names an offset, so the log start rises on all replicas.
+//! (`crate::maintenance::retention`). Here the same limits count for the archived segments below the local
+//! segments, the oldest first. The proposal names an offset, so the log start rises on all replicas.
 //!
-//! Whatever has raised the log start, the leader records it in the archive. Then `super::sweeping` removes the objects
-//! below it.
+//! Whatever has raised the log start, the leader records the new start in the archive. Then `super::sweeping`
+//! removes the objects below that start.
 //!
-//! After an unsafe recovery, the archive may have two histories of a log. Only the segments that lead to the
-//! records on the nodes count, and those that the archive keeps before a gap.
+//! After an unsafe recovery, the archive may have two histories of a log. The limits count only the history
+//! that continues, without a gap, in the records on the nodes. They also count the archived segments below
+//! the first readable offset, which a gap separates from that history.
 
 use tidelog_archive::ArchivedSegment;
 use tidelog_state::channels::settings::Setting;
 use tidelog_state::logs::LogCommand;
 use tidelog_wire::ids::Offset;
 
-use super::Archiving;
-use super::archived_logs::Details;
+use super::Archiver;
+use super::archived_logs::SegmentDetails;
 use crate::maintenance::limits::{Limits, Removal, remover};
-use crate::maintenance::removals::{Place, Proposed};
-use crate::maintenance::scheduler::Led;
+use crate::maintenance::removals::{Place, ProposedRemoval};
+use crate::maintenance::scheduler::LedLog;
 use crate::runtime::ReplicaError;
 
-impl Archiving {
+impl Archiver {
     /// Raises the start of a log beyond its expired records, and records it in the archive.
-    pub(super) async fn expire(&mut self, led: Led) -> Result<(), ReplicaError> {
+    pub(super) async fn expire(&mut self, led: LedLog) -> Result<(), ReplicaError> {
         self.raise_start(led).await?;
-        let Led { group, term, log } = led;
+        let LedLog { group, term, log } = led;
         // A closed log has no start here. The one of its reader may be above records that only the archive has.
         let start = self.node.readers().archive_start(log);
         let start = start.filter(|start| *start > Offset::ZERO || self.archived.knows(log, term));
@@ -48,8 +50,8 @@ impl Archiving {
     }
 
     /// Raises the start of a log whose oldest archived records have expired.
-    async fn raise_start(&mut self, led: Led) -> Result<(), ReplicaError> {
-        let Led { group, log, .. } = led;
+    async fn raise_start(&mut self, led: LedLog) -> Result<(), ReplicaError> {
+        let LedLog { group, log, .. } = led;
         let start = self.node.log_start(log);
         let first = self.node.readers().archive_start(log);
         let (Some(reader), Some(start), Some(first)) = (self.node.reader(log), start, first) else {
@@ -99,7 +101,7 @@ impl Archiving {
         if removal.is_allowed(&self.node, log) && catalogue.channel_of(log.generation).is_some_and(is_current)
         {
             let raised = self.scheduler.propose(group, log, LogCommand::SetLogStart { start: to }).await;
-            let proposed = Proposed { log, place: Place::Archive, removal };
+            let proposed = ProposedRemoval { log, place: Place::Archive, removal };
             self.scheduler.removals.note(&self.node, proposed, raised.as_ref());
         }
         Ok(())
@@ -148,14 +150,14 @@ impl Archiving {
         Ok(kept)
     }
 
-    async fn details(&mut self, segment: &ArchivedSegment) -> Result<Details, ReplicaError> {
+    async fn details(&mut self, segment: &ArchivedSegment) -> Result<SegmentDetails, ReplicaError> {
         if let Some(known) = self.details.get(segment) {
             return Ok(*known);
         }
 
         let details = match self.archive.manifest(segment).await {
-            Ok(manifest) => Details { bytes: manifest.len, appended: Some(manifest.appended.last) },
-            Err(error) if error.is_loss() => Details { bytes: 0, appended: None },
+            Ok(manifest) => SegmentDetails { bytes: manifest.len, appended: Some(manifest.appended.last) },
+            Err(error) if error.is_loss() => SegmentDetails { bytes: 0, appended: None },
             Err(error) => return Err(error.into()),
         };
         self.details.insert(*segment, details);

@@ -1,8 +1,9 @@
-//! Failures that concern one step of one log or group. That step rests, longer after each failure, and all
-//! others continue.
+//! One bad object must not stop all archiving. Each pass of the archiving task has many steps, such as an
+//! upload or a removal. So if a step fails for one log or raft group, only that step pauses, longer after
+//! each failure. All other steps continue.
 //!
-//! No error says whether it concerns one object or the whole store: stores answer in too many ways. So the pass
-//! asks the store, and ends only if that fails, too.
+//! An error does not say whether it concerns one object or the whole store, because stores answer in too many
+//! ways. So after a failure the pass probes the store, and the pass ends only if the probe fails too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +15,7 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A step that can fail alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum ArchiveStep {
     Upload(LogId),
     /// From the nodes.
     Removal(LogId),
@@ -30,7 +31,7 @@ pub(super) enum Part {
 pub(super) struct Failures {
     first_pause: Duration,
     /// The end and the length of the last pause of each step.
-    resting: BTreeMap<Part, (Duration, Duration)>,
+    resting: BTreeMap<ArchiveStep, (Duration, Duration)>,
 }
 
 impl Failures {
@@ -38,12 +39,12 @@ impl Failures {
         Self { first_pause, resting: BTreeMap::new() }
     }
 
-    pub(super) fn may_try(&self, part: Part, now: Duration) -> bool {
+    pub(super) fn may_try(&self, part: ArchiveStep, now: Duration) -> bool {
         self.resting.get(&part).is_none_or(|(until, _)| now >= *until)
     }
 
     /// Notes a failure. Returns for how long the step rests.
-    pub(super) fn rest(&mut self, part: Part, now: Duration) -> Duration {
+    pub(super) fn rest(&mut self, part: ArchiveStep, now: Duration) -> Duration {
         let pause = match self.resting.get(&part) {
             // Several uploads of one log fail together.
             Some((until, pause)) if now < *until => return *pause,
@@ -56,11 +57,11 @@ impl Failures {
 
     /// Whether the last listing or upload of some log or checkpoint has failed.
     pub(super) fn has_upload(&self) -> bool {
-        self.resting.keys().any(|part| matches!(part, Part::Upload(_) | Part::Checkpoint(_)))
+        self.resting.keys().any(|part| matches!(part, ArchiveStep::Upload(_) | ArchiveStep::Checkpoint(_)))
     }
 
     /// Notes that the step has made progress.
-    pub(super) fn clear(&mut self, part: Part) {
+    pub(super) fn clear(&mut self, part: ArchiveStep) {
         self.resting.remove(&part);
     }
 
@@ -78,8 +79,8 @@ mod tests {
     fn a_step_rests_longer_after_each_failure_and_delays_no_other() {
         let mut failures = Failures::new(Duration::from_secs(5));
         let at = Duration::from_secs;
-        let failing = Part::Checkpoint(GroupId(1));
-        let other = Part::Checkpoint(GroupId(2));
+        let failing = ArchiveStep::Checkpoint(GroupId(1));
+        let other = ArchiveStep::Checkpoint(GroupId(2));
         assert_eq!(failures.rest(failing, at(0)), at(5));
         assert!(!failures.may_try(failing, at(4)) && failures.may_try(other, at(4)));
         assert_eq!(failures.rest(failing, at(5)), at(10));

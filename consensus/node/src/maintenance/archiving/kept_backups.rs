@@ -1,14 +1,17 @@
-//! The backups in the store, and the records that each keeps in the archive.
+//! A backup refers to archived segments, so the cluster must not delete them. This module reads the backups
+//! in the store, and finds the records that each backup keeps in the archive. A backup stores a checkpoint of
+//! each data group, then a checkpoint of the meta group (the raft group that replicates the cluster's
+//! metadata), and last its *manifest*, which lists the saved offsets.
 //!
-//! | a backup has | it keeps | the cluster deletes it |
+//! | a backup has | the backup keeps | the cluster deletes the backup |
 //! |---|---|---|
 //! | a manifest | the offsets in the manifest | when it has expired |
-//! | checkpoints, also one of the meta group: it may have lost its manifest | the offsets in the checkpoints | never |
-//! | only checkpoints of data groups: it is running, or has failed | the same | after [`FAILED_AFTER`] without a change |
-//! | one of these objects that cannot be read | everything | never |
+//! | checkpoints, including one of the meta group: it may have lost its manifest | the offsets in the checkpoints | never |
+//! | only checkpoints of data groups: it is running, or has failed | the offsets in the checkpoints | after [`FAILED_AFTER`] without a change |
+//! | a manifest or a needed checkpoint that cannot be read | all segments of all logs | never |
 //!
-//! The store is the only record of backups, because tools delete them without a cluster. A manifest or a checkpoint
-//! is read again only if the listing of its backup has changed.
+//! The store is the only record of backups, because tools delete them without a cluster. A manifest or a
+//! checkpoint is read again only if the listing of its backup has changed.
 //!
 //! Not here: removing anything (`super::sweeping`).
 
@@ -28,10 +31,10 @@ const FAILED_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The result of one listing.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct KeptBackups(BTreeMap<BackupName, Kept>);
+pub(super) struct KeptBackups(BTreeMap<BackupName, KeptBackup>);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Kept {
+struct KeptBackup {
     stored: StoredBackup,
     /// Since when this node lists just these objects, by its monotonic clock.
     since: Duration,
@@ -77,7 +80,10 @@ impl KeptBackups {
                 Err(loss) if loss.is_loss() => Err(loss.to_string()),
                 contents => contents?,
             };
-            all.insert(name, Kept { stored, since: unchanged.map_or(now, |known| known.since), contents });
+            all.insert(
+                name,
+                KeptBackup { stored, since: unchanged.map_or(now, |known| known.since), contents },
+            );
         }
         Ok(Self(all))
     }
@@ -111,7 +117,7 @@ impl KeptBackups {
         now: Duration,
         before: impl Fn(u64) -> Option<TimestampMs>,
     ) -> Option<(BackupName, &'static str)> {
-        self.0.iter().find_map(|(name, Kept { stored, since, contents })| {
+        self.0.iter().find_map(|(name, KeptBackup { stored, since, contents })| {
             if let Some((created, keep_ms)) = contents.as_ref().ok()?.expiry {
                 return (created < before(keep_ms)?).then(|| (name.clone(), "has expired"));
             }
@@ -130,9 +136,9 @@ impl KeptBackups {
 }
 
 /// The inner error says why the contents are unknown, although the store has answered.
-type Read = Result<Result<Arc<Contents>, String>, ArchiveError>;
+type ContentsResult = Result<Result<Arc<Contents>, String>, ArchiveError>;
 
-async fn read_manifest(archive: &Archive, name: &BackupName) -> Read {
+async fn read_manifest(archive: &Archive, name: &BackupName) -> ContentsResult {
     let Some(backup) = archive.backup(name).await? else {
         return Ok(Err("the store lists its manifest, but does not return it".to_owned()));
     };
@@ -142,7 +148,7 @@ async fn read_manifest(archive: &Archive, name: &BackupName) -> Read {
 }
 
 /// A backup that has begun again has several checkpoints of a group. It keeps the offsets of all.
-async fn read_checkpoints(archive: &Archive, sources: Vec<StoredCheckpoint>) -> Read {
+async fn read_checkpoints(archive: &Archive, sources: Vec<StoredCheckpoint>) -> ContentsResult {
     let mut logs = BTreeMap::new();
     for source in &sources {
         let bytes = archive.checkpoint(source).await?;

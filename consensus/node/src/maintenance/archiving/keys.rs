@@ -1,10 +1,14 @@
-//! Keeps the archive readable: it has each key before anything that needs this key.
+//! An encrypted object in the archive is useless without its key. So the archive gets each key before any
+//! object that needs this key.
 //!
-//! - Before an upload, a leader reads which keys the segment names, and stores their files. Its catalogue may lag, so
-//!   only the segment can say which are needed.
-//! - The leader of the meta group stores the files of all keys before its checkpoint. So a rotation also reaches the
-//!   channels that get no new segment, and those that only backups have in the archive.
-//! - A drill decrypts its segment with the files in the archive, as a restore without a catalogue would.
+//! - Before an upload, a leader reads which keys the segment names, and stores their files. The leader's
+//!   catalogue (the cluster's replicated metadata) may lag, so only the segment can say which keys are
+//!   needed.
+//! - The leader of the meta group (the raft group that replicates the catalogue) stores the files of all keys
+//!   before its checkpoint. So a rotation of the master key also reaches the channels that get no new
+//!   segment, and the channels that only backups still have.
+//! - A restore drill (a regular test of the archive) decrypts its segment with the files in the archive, as a
+//!   restore without a catalogue would.
 //!
 //! Not here: the keys of a backup (`super::saving`).
 
@@ -24,7 +28,7 @@ use tidelog_wire::batch::{BatchHeader, key_id};
 use tidelog_wire::ids::{Generation, Offset};
 use tidelog_wire::keys::WrappedKey;
 
-use super::{Archiving, CHECK_EVERY};
+use super::{Archiver, CHECK_EVERY};
 use crate::runtime::{NodeHandle, ReplicaError, keys_in, unlisted_keys};
 
 /// Time after which the leader of the meta group reads all key files back. In between, it only lists them.
@@ -39,7 +43,7 @@ pub(super) struct CopiedKeys {
     read_at: Duration,
 }
 
-impl Archiving {
+impl Archiver {
     /// Stores the key files that the archive lacks, if the keys have changed or the last check is old.
     pub(super) async fn copy_keys(&mut self) -> Result<(), ReplicaError> {
         let catalogue = self.node.catalogue();
@@ -117,8 +121,8 @@ pub(super) async fn store_of_segment(
     }
 }
 
-/// Decrypts a downloaded segment with the key files of the archive. Those under a retired master key do not count,
-/// because the operator is about to destroy it. Blocks its thread.
+/// Decrypts a downloaded segment with the key files of the archive. Files that a retired master key has
+/// wrapped do not count, because the operator is about to destroy that master key. Blocks its thread.
 pub(super) async fn check_readable(
     node: &NodeHandle,
     archive: &Archive,

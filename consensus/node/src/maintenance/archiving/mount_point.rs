@@ -1,10 +1,13 @@
-//! Keeps a new node from archiving into the empty mount point of a missing volume.
+//! If the volume of a directory archive is not mounted, its mount point looks like a new, empty archive. This
+//! module keeps a new node from archiving into that mount point.
 //!
-//! 1. A node that has stored the marker of its cluster in a directory notes the URL in the catalogue.
-//! 2. Before its first access, a node looks its URL up in a current catalogue. If it is there, the directory must have
-//!    an archive.
+//! 1. A node that has successfully used a directory as the archive notes the URL in the catalogue (the
+//!    cluster's replicated metadata).
+//! 2. Before its first access, a node looks its URL up in a current catalogue. If the URL is there, the
+//!    directory must already contain an archive. Otherwise the node does not write to it.
 //!
-//! Not here: that check, and the node's own note, which also works under apply version 1 (`tidelog-archive`).
+//! Not here: that check, and the note that each node keeps for itself, which also works in a cluster that
+//! still applies entries by the rules of version 1 (`tidelog-archive`).
 
 use std::time::Duration;
 

@@ -1,15 +1,19 @@
-//! Finds out whether a removal has overtaken a running backup, and has cost it records.
+//! Checks whether a removal has *overtaken* a running backup, that is, has removed records before the backup
+//! could save them.
 //!
-//! The lease of a backup only delays a trim, and stops neither full disks nor another leader. So a step ends with this
-//! check, after it has stored its checkpoint. From then on that checkpoint keeps the segments (`super::sweeping`).
+//! A backup holds a *lease* on its records: a note in the leader's memory that they are still needed. But the
+//! lease only delays a trim, and stops neither a removal for full disks nor another leader. So the leader
+//! ends the backup of each raft group with this check, after it has stored the group's checkpoint. From then
+//! on that checkpoint keeps the segments (`super::sweeping`).
 //!
-//! If no log start has risen since the checkpoint, no node has chosen one of its segments for deletion. Otherwise:
-//! - This node must have had the lease and the leadership all the time. Else a deletion may be on its way.
-//! - The archive must have the records that have left the log.
+//! If no log start has risen since the checkpoint, no node has chosen a segment of the backup for deletion.
+//! Otherwise both of these must hold:
+//! - This node has had the lease and the leadership all the time. If not, a deletion may be on its way.
+//! - The archive has the records that have left the log.
 
 use std::ops::Range;
 
-use tidelog_archive::Check;
+use tidelog_archive::CheckDepth;
 use tidelog_state::archived::ArchivedState;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
 
@@ -25,7 +29,7 @@ impl Uploader {
         term: Term,
         lease @ (group, _): (GroupId, u64),
         log: LogId,
-        check: Check,
+        check: CheckDepth,
     ) -> Result<bool, ReplicaError> {
         let saved = state.extent(log).unwrap_or_default();
         let removed = saved.log_start..self.node.log_start(log).unwrap_or(saved.end).min(saved.end);
@@ -43,7 +47,7 @@ impl Uploader {
         state: &ArchivedState,
         log: LogId,
         mut wanted: Range<Offset>,
-        check: Check,
+        check: CheckDepth,
     ) -> Result<bool, ReplicaError> {
         let all = self.archive.all_segments(log).await?;
         for segment in state.history(&self.archive, all, wanted.start, None).await? {

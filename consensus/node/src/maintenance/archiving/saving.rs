@@ -1,33 +1,43 @@
-//! One step of a backup, on the leader of a group.
+//! One step of a backup: the leader of a raft group saves that group, while appends, removals and splits
+//! continue.
 //!
-//! A data group:
-//! 1. takes the state that the barrier of the backup has copied, or else a checkpoint with every entry that was committed
-//!    before the step began,
-//! 2. ends the segments that are active in it,
-//! 3. checks each segment from the log start to the end in the checkpoint against the store, and uploads those
-//!    that are missing or damaged,
+//! A backup begins with a *barrier*: the tool holds commits back for a moment, while each leader copies the
+//! state of its group. A *lease* in the leader's memory then delays the removal of these records. A *split*
+//! gives some logs of a group to a new child group.
+//!
+//! The leader of a data group:
+//! 1. takes the state that the barrier of the backup has copied, or else a checkpoint with every entry that
+//!    was committed before the step began,
+//! 2. ends the segments that are active in that checkpoint,
+//! 3. checks each segment from the log start to the end in the checkpoint against the store, and uploads the
+//!    missing or damaged segments,
 //! 4. stores the checkpoint in the backup,
-//! 5. begins again with a later state if a removal has cost it records (`super::overtaking`). The tool then makes a new
-//!    barrier.
+//! 5. begins again with a later state if a removal has taken records of the backup (`super::overtaking`). The
+//!    backup tool then makes a new barrier. After eight such attempts the backup fails.
 //!
-//! It also begins again after a split: its lease does not bind the leader of the child. It ends only after the catalogue has all
-//! its children. So the tool finds a group that it has not saved.
+//! The step also begins again after a split, because its lease does not bind the leader of the child. The
+//! step ends only after the catalogue (the cluster's replicated metadata) has all children of the group. So
+//! the tool notices each group that it has not saved.
 //!
-//! The meta group comes last. So a channel that is deleted meanwhile is not in the backup, and one that is
-//! created meanwhile has no record that was acknowledged before. It:
+//! The meta group (the raft group that replicates the catalogue) comes last. So a channel that is deleted
+//! meanwhile is not in the backup. A channel that is created meanwhile has no record that was acknowledged
+//! before the backup. The leader of the meta group:
 //! 1. takes its checkpoint in the same way,
-//! 2. reads the checkpoints of the data groups from the store, and checks that the store lists their segments,
-//! 3. reads the key files of its channels back, stores its checkpoint, and then the manifest. Only now the backup exists.
+//! 2. reads the checkpoints of the data groups from the store, and checks that the store lists their
+//!    segments,
+//! 3. reads the key files of its channels back, stores its checkpoint, and then the manifest, which lists the
+//!    content of the backup. Only now the backup exists.
 //!
-//! The step repeats whatever may succeed later, for as long as its tool asks (`super::backups`).
+//! The step retries each failure that may pass, for as long as its tool asks (`super::backups`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_archive::{Archive, ArchiveError, Backup, BackupLog, BackupName, Check, ObjectError};
+use parking_lot::Mutex;
+use tidelog_archive::{Archive, ArchiveError, Backup, BackupLog, BackupName, CheckDepth, ObjectError};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
 use tidelog_messages::protocol::{BackupProgress, BackupStep, EventKind};
@@ -44,7 +54,6 @@ use tokio::sync::watch;
 use super::keys;
 use super::uploading::Uploader;
 use crate::maintenance::scheduler::{ANSWER_MAX, PROPOSALS_MAX};
-use crate::mutex::locked;
 use crate::runtime::{ReplicaError, keys_in};
 
 /// Pause before the second attempt. It doubles up to [`PAUSE_MAX`].
@@ -56,7 +65,7 @@ const STATES_MAX: u32 = 8;
 /// Why a step did not get further.
 #[derive(Debug, thiserror::Error, Coded)]
 enum Setback {
-    /// The only one that a later attempt may overcome.
+    /// The only setback that a retry of the same operation may overcome.
     #[error("{0}")]
     #[code(none)]
     Waiting(String),
@@ -84,7 +93,7 @@ enum Setback {
     )]
     Overtaken { of: String },
     #[error(
-        "E1279 a split has moved partitions to group {child} during the backup, which does not have that group: repeat the \
+        "E1279 a split has moved partitions to raft group {child} during the backup, which does not have that group: repeat the \
          backup with the `tidelog` of this release"
     )]
     Split { child: GroupId },
@@ -119,7 +128,7 @@ impl From<ReplicaError> for Setback {
 }
 
 /// A running step.
-pub(super) struct Saving {
+pub(super) struct BackupStepRunner {
     uploader: Uploader,
     /// Held while a backup is completed.
     completing: Arc<tokio::sync::Mutex<()>>,
@@ -129,7 +138,7 @@ pub(super) struct Saving {
     shown: watch::Sender<BackupProgress>,
 }
 
-impl Saving {
+impl BackupStepRunner {
     /// Carries out a step, and shows its progress and its result in `shown`. The end of a backup is an event, which
     /// the audit log gets before the tool hears of a success.
     pub(super) async fn run(
@@ -185,7 +194,7 @@ impl Saving {
                 // This attempt has checked the older segments, and each upload reads its segment back.
                 Err(Setback::Overtaken { .. }) if overtaken + 1 < STATES_MAX => {
                     self.step.reads_back = false;
-                    overtaken = overtaken + 1;
+                    overtaken += 1;
                 }
                 Err(Setback::Split { .. }) if self.step.group != GroupId::META => {}
                 ended => return ended,
@@ -252,7 +261,7 @@ impl Saving {
 
     fn needs_checkpoint(&self) -> Setback {
         self.request_checkpoint();
-        Setback::waiting(format_args!("group {} is writing a checkpoint", self.step.group))
+        Setback::waiting(format_args!("raft group {} is writing a checkpoint", self.step.group))
     }
 
     async fn save_group(&self, checkpoint: &Checkpoint) -> Result<BackupProgress, Setback> {
@@ -279,7 +288,7 @@ impl Saving {
         let mut state = ArchivedState::default();
         state.add_decoded(self.step.group, checkpoint.clone())?;
         let left = Mutex::new(logs.iter());
-        let next = || locked(&left).next().map(|log| (log.log, log.state.end));
+        let next = || left.lock().next().map(|log| (log.log, log.state.end));
         let work = || async {
             while let Some((log, end)) = next() {
                 let at = watch::Sender::new(Offset::ZERO);
@@ -305,7 +314,8 @@ impl Saving {
         Ok(BackupProgress::Saved { term: at.term, index: at.index })
     }
 
-    /// Clears the drill of `log` that has `failed` at this time. A backup decrypts nothing, so an encrypted log gets a new drill.
+    /// Clears the failure of the restore drill of `log` from the time `failed`. A backup decrypts nothing, so
+    /// an encrypted log gets a new drill.
     async fn note_read_back(&self, log: LogId, failed: TimestampMs) -> Result<(), Setback> {
         let Uploader { node, archive, archived, .. } = &self.uploader;
         if keys::store_of_channel(node, archive, log.generation).await?.is_empty() {
@@ -327,7 +337,9 @@ impl Saving {
         let splits = node.readers().splits(group).unwrap_or_default();
         let Some(child) = splits.all().last().map(|split| split.plan.child) else { return Ok(()) };
         if node.catalogue().group(child).is_none() {
-            return Err(Setback::waiting(format_args!("group {group} reports its split to the meta group")));
+            return Err(Setback::waiting(format_args!(
+                "raft group {group} reports its split to the meta group"
+            )));
         }
         if state.splits.contains_key(&child) { Ok(()) } else { Err(Setback::Split { child }) }
     }
@@ -339,7 +351,7 @@ impl Saving {
         let index = node.read_index(group, ANSWER_MAX).await.map_err(Setback::waiting)?;
         node.wait_applied(group, index, ANSWER_MAX).await.map_err(Setback::waiting)?;
         if node.leader(group) != Some(node.identity().node) {
-            return Err(Setback::waiting(format_args!("another node leads group {group}")));
+            return Err(Setback::waiting(format_args!("another node leads raft group {group}")));
         }
 
         self.check_splits(state)?;
@@ -366,7 +378,7 @@ impl Saving {
         let group = self.step.group;
         if node.is_out_of_space(group) {
             return Err(Setback::waiting(format_args!(
-                "the disks of group {group} are too full to end a segment"
+                "the disks of raft group {group} are too full to end a segment"
             )));
         }
 
@@ -474,15 +486,15 @@ impl Saving {
         let node = &self.uploader.node;
         let is_kept = node.log_start(log).is_some_and(|start| start <= lost.start);
         let Some(channel) = self.name_of(log).filter(|_| is_kept) else {
-            return Setback::waiting(format_args!("retention is removing records of log {log}"));
+            return Setback::waiting(format_args!("retention is removing records of {log:#}"));
         };
 
         node.doubt_archive(log, lost.start);
         Setback::Lost { channel, log, lost, why: why.to_string() }
     }
 
-    const fn check(&self) -> Check {
-        if self.step.reads_back { Check::Contents } else { Check::Lengths }
+    const fn check(&self) -> CheckDepth {
+        if self.step.reads_back { CheckDepth::Contents } else { CheckDepth::Lengths }
     }
 
     async fn complete(&self, catalogue: &Checkpoint) -> Result<BackupProgress, Setback> {
@@ -580,8 +592,8 @@ async fn complete(
         let saved =
             listed.iter().filter(|stored| (stored.group, stored.at()) == (group, EntryId { index, term }));
         let found = archive.newest_whole(&saved.cloned().collect::<Vec<_>>()).await?.whole;
-        let (_, bytes) =
-            found.ok_or_else(|| Setback::Vanished { what: format!("the checkpoint of group {group}") })?;
+        let (_, bytes) = found
+            .ok_or_else(|| Setback::Vanished { what: format!("the checkpoint of raft group {group}") })?;
         state.add(group, &bytes)?;
     }
 

@@ -1,11 +1,13 @@
-//! Starts the tasks for each archive that the node gets, and ends them when it gets another one.
+//! An operator can give a running node another archive. This module starts the archiving tasks for each
+//! archive, and ends them when the node gets the next archive.
 //!
 //! The tasks keep no state that a new leader would need. So new tasks continue as after a leader change.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_engine::storage::Storage;
 use tokio::sync::mpsc;
 
@@ -13,9 +15,8 @@ use super::archived_logs::ArchivedLogs;
 use super::backups::Backups;
 use super::coverage::Reporter;
 use super::uploading::Uploader;
-use super::{Archiving, mount_point};
+use super::{Archiver, mount_point};
 use crate::maintenance::scheduler::Scheduler;
-use crate::mutex::locked;
 use crate::runtime::{ArchiveLink, BackupRequest, NodeHandle, Pace};
 
 /// Pause between two looks whether the node has applied the cluster settings.
@@ -23,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// An archive whose tasks run.
 #[derive(Clone)]
-pub(in crate::maintenance) struct Running {
+pub(in crate::maintenance) struct RunningArchive {
     pub(in crate::maintenance) link: Arc<ArchiveLink>,
     pub(in crate::maintenance) archived: Arc<ArchivedLogs>,
 }
@@ -34,12 +35,12 @@ pub(in crate::maintenance) struct Archives {
     storage: Arc<dyn Storage>,
     /// The directory for pieces that clients read.
     cache: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<ArchivesState>,
 }
 
 #[derive(Default)]
-struct State {
-    running: Option<Running>,
+struct ArchivesState {
+    running: Option<RunningArchive>,
     /// The number of archives so far.
     started: u32,
 }
@@ -64,8 +65,8 @@ impl Archives {
     }
 
     /// The archive that the node uses now. Starts its tasks if it is new.
-    pub(in crate::maintenance) fn current(self: &Arc<Self>) -> Option<Running> {
-        let mut state = locked(&self.state);
+    pub(in crate::maintenance) fn current(self: &Arc<Self>) -> Option<RunningArchive> {
+        let mut state = self.state.lock();
         let Some(link) = self.scheduler.node.archive_link() else {
             state.running = None;
             return None;
@@ -73,11 +74,11 @@ impl Archives {
         let archived = Arc::new(ArchivedLogs::default());
 
         if let Some(requests) = link.serve(Arc::<ArchivedLogs>::clone(&archived)) {
-            let running = Running { link: Arc::clone(&link), archived };
+            let running = RunningArchive { link: Arc::clone(&link), archived };
             let passes = Arc::clone(self).run(running.clone(), requests, state.started);
             // It may wait long for a slow store. The lag of the archive shows that.
             spawn_until_replaced(&self.scheduler.node, link, "archiving", Pace::OnDemand, passes);
-            *state = State { running: Some(running), started: state.started.saturating_add(1) };
+            *state = ArchivesState { running: Some(running), started: state.started.saturating_add(1) };
         }
         state.running.clone()
     }
@@ -85,11 +86,11 @@ impl Archives {
     /// The passes and the backups begin when the node knows the origin of its cluster, because that names the archive.
     async fn run(
         self: Arc<Self>,
-        running: Running,
+        running: RunningArchive,
         requests: mpsc::Receiver<BackupRequest>,
         predecessors: u32,
     ) {
-        let Running { link, archived } = running;
+        let RunningArchive { link, archived } = running;
         let node = &self.scheduler.node;
         drop(node.watch_catalogue().wait_for(|catalogue| catalogue.origin().is_some()).await);
         // The cluster may have another archive than the file of this node.
@@ -112,7 +113,7 @@ impl Archives {
             Backups::new(uploader.clone()).run(requests),
         );
         uploader.open_reader(Arc::clone(&self.storage), self.cache.clone(), predecessors).await;
-        Archiving::new(self.scheduler.clone(), uploader).run().await;
+        Archiver::new(self.scheduler.clone(), uploader).run().await;
     }
 }
 

@@ -1,15 +1,19 @@
 //! Deletes expired backups, and the archived segments that neither a log nor a backup needs.
 //!
-//! For segments, the order of the steps matters:
-//! 1. Read the log start, and check that this node still leads in the same term, and that no split has moved the log.
-//! 2. Choose the segments below it that nothing holds.
+//! A backup may begin while segments are being chosen for deletion, and must not lose them. So the order of
+//! the steps matters:
+//! 1. Read the log start, and check that this node still leads in the same term, and that no split has moved
+//!    the log.
+//! 2. Choose the segments below the log start that no finished or running backup needs.
 //! 3. List the backups again.
-//! 4. Delete the chosen segments that still nothing holds.
+//! 4. Delete the chosen segments that still no backup needs.
 //!
-//! A backup takes a lease on the leader before it copies the state of a group, and ends it after the store has that
-//! copy. So step 2 sees the lease, or step 3 sees the copy, or the backup begins later and has no record below the start.
+//! A backup takes a *lease* (a note in memory that the records are needed) on the leader before it copies the
+//! state of a raft group, and ends the lease after the store has that copy. So step 2 sees the lease, or step
+//! 3 sees the copy, or the backup begins later and has no record below the start.
 //!
-//! Not here: what a backup keeps (`super::kept_backups`), and how it notices a change of leaders (`super::overtaking`).
+//! Not here: what a backup keeps (`super::kept_backups`), and how a backup notices a change of leaders
+//! (`super::overtaking`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,31 +23,33 @@ use tidelog_messages::protocol::{Drill, EVENT_TEXT_BYTES_MAX, EventKind, Holder}
 use tidelog_state::cluster::events::one_line;
 use tidelog_wire::ids::{GroupId, Offset};
 
-use super::Archiving;
-use super::failures::Part;
+use super::Archiver;
+use super::failures::ArchiveStep;
 use super::kept_backups::KeptBackups;
-use crate::maintenance::scheduler::{Led, LedLogs};
+use crate::maintenance::scheduler::{LedLog, LedLogs};
 use crate::runtime::{Holds, Remover, ReplicaError, note_attempt};
 
-/// The regular listing of the backups leaves out one pass for so many of their objects.
+/// Many backups are listed less often: for each this many of their objects, the regular listing skips one
+/// more pass.
 const OBJECTS_PER_PASS: usize = 500;
 /// Backups that one pass deletes.
 const DELETIONS_MAX: usize = 16;
 
-impl Archiving {
-    /// Does both for the groups of `led`. Deletes nothing unless the store has just listed the backups.
+impl Archiver {
+    /// Deletes expired backups, and the needless segments of the raft groups of `led`. Deletes nothing unless
+    /// the store has just listed the backups.
     pub(super) async fn sweep(&mut self, led: &LedLogs) -> Result<(), ReplicaError> {
         if led.groups.is_empty() {
             self.report_unreadable(None);
             return Ok(());
         }
-        if !self.may_try(Part::Backups) {
+        if !self.may_try(ArchiveStep::Backups) {
             return Ok(());
         }
         if self.node.clock().now() >= self.backups_at {
             let expired = self.expire_backups(led).await;
             note_attempt("archive cleanup", "the backups", expired.as_ref().err());
-            if self.note(Part::Backups, expired).await?.is_none() {
+            if self.note(ArchiveStep::Backups, expired).await?.is_none() {
                 return Ok(());
             }
         }
@@ -55,22 +61,22 @@ impl Archiving {
         }
 
         let listed = self.list_backups(led).await;
-        if self.note(Part::Backups, listed).await?.is_none() {
+        if self.note(ArchiveStep::Backups, listed).await?.is_none() {
             return Ok(());
         }
 
         for (log, segments) in chosen {
             let removed = self.delete(unheld(&self.node.holds_in_archive(log), segments)).await;
-            note_attempt("archive cleanup", format_args!("log {log}"), removed.as_ref().err());
-            self.note(Part::Expiry(log), removed).await?;
+            note_attempt("archive cleanup", format_args!("{log:#}"), removed.as_ref().err());
+            self.note(ArchiveStep::Expiry(log), removed).await?;
         }
         Ok(())
     }
 
     /// The segments below the recorded start of a log that nothing holds. `None` if there is none.
-    fn choose(&mut self, Led { group, term, log }: Led) -> Option<Vec<ArchivedSegment>> {
+    fn choose(&mut self, LedLog { group, term, log }: LedLog) -> Option<Vec<ArchivedSegment>> {
         let start = self.node.readers().archive_start(log)?;
-        let is_due = self.swept.get(&log) != Some(&(term, start)) && self.may_try(Part::Expiry(log));
+        let is_due = self.swept.get(&log) != Some(&(term, start)) && self.may_try(ArchiveStep::Expiry(log));
         let is_recorded =
             || self.archived.knows(log, term) && self.archived.other_starts(log, start).is_none();
         if !is_due
@@ -148,7 +154,7 @@ impl Archiving {
         Ok(backups)
     }
 
-    /// Tells the verdict which backup cannot be read, and why.
+    /// Tells the health check which backup cannot be read, and why.
     fn report_unreadable(&self, backup: Option<(&BackupName, &String)>) {
         let found = backup.map(|(name, why)| {
             let error = one_line(&format!("backup `{name}` cannot be read: {why}"), EVENT_TEXT_BYTES_MAX);

@@ -1,12 +1,15 @@
-//! Makes sure that the archive has a segment of this node: checks its copy, and uploads it if that is lost.
+//! A store can lose or damage an object. This module makes sure that the archive has a segment of this node:
+//! it checks the copy, and uploads the segment if the copy is missing or damaged.
 //!
-//! The segment is pinned while it is read, so that no trim deletes it. The bytes are verified while they are
-//! read, so damage of this disk does not reach the archive (`tidelog_archive::Archive::upload`).
+//! The segment is pinned (protected from deletion) while it is read, so a trim of the log cannot remove it.
+//! The bytes are verified while they are read, so damage of this disk does not reach the archive
+//! (`tidelog_archive::Archive::upload`).
 //!
-//! **A compacted segment may lack tombstones.** If an older segment in the archive still had their keys, a
-//! restore would bring these back. So the older copies are replaced by their compacted form first. That happens
-//! only if a copy was lost, or the archive was switched off for a while: usually a segment is copied before
-//! its compaction. The replaced copies stay readable for older backups.
+//! **A compacted segment may lack tombstones**, the records that delete a key. If an older segment in the
+//! archive still had their keys, a restore would bring the deleted keys back. So the older copies are
+//! replaced by their compacted form first. That happens only if a copy was lost, or the archive was switched
+//! off for a while: usually a segment is copied before its compaction. The replaced copies stay readable for
+//! older backups.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,14 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_archive::{Archive, ArchiveError, ArchiveReader, ArchivedSegment, Check, Manifest};
-use tidelog_engine::log::{LogReader, OldSegments, Verified};
+use tidelog_archive::{Archive, ArchiveError, ArchiveReader, ArchivedSegment, CheckDepth, Manifest};
+use tidelog_engine::log::{LogReader, OldSegments, VerifiedPiece};
 use tidelog_engine::replica::{Checkpoint, LogConfig, SegmentFile};
 use tidelog_engine::storage::{File, Position, Storage};
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tokio::sync::watch;
 
-use super::archived_logs::{ArchivedLogs, Copied};
+use super::archived_logs::{ArchivedLogs, VerifiedCopy};
 use super::keys;
 use crate::runtime::{ArchiveConfig, ArchiveLink, NodeHandle, ReplicaError};
 
@@ -56,8 +59,8 @@ impl Drop for SegmentLock {
 }
 
 /// The result of inspecting a segment.
-enum Inspected {
-    Archived(Copied),
+enum SegmentInspection {
+    Archived(VerifiedCopy),
     /// The node has no such sealed segment, or is compacting it.
     NotNow,
     /// The older copies must be compacted up to this offset first.
@@ -143,7 +146,7 @@ impl Uploader {
     pub(super) async fn verify(
         &self,
         segment: ArchivedSegment,
-        check: Check,
+        check: CheckDepth,
     ) -> Result<Manifest, ReplicaError> {
         let turn = self.locks.wait((segment.log, segment.base)).await;
         let archive = self.archive.clone();
@@ -158,8 +161,8 @@ impl Uploader {
     pub(super) async fn secure_all(
         &self,
         segments: &[(LogId, Offset)],
-        check: Check,
-    ) -> Vec<Result<Option<Copied>, ReplicaError>> {
+        check: CheckDepth,
+    ) -> Vec<Result<Option<VerifiedCopy>, ReplicaError>> {
         let start = |(log, base): (LogId, Offset)| {
             let this = self.clone();
             self.node.executor().start(async move { this.secure(log, base, check).await })
@@ -177,25 +180,28 @@ impl Uploader {
         &self,
         log: LogId,
         base: Offset,
-        check: Check,
-    ) -> Result<Option<Copied>, ReplicaError> {
+        check: CheckDepth,
+    ) -> Result<Option<VerifiedCopy>, ReplicaError> {
         let compacted_to = match self.inspect(log, base, check, Offset::ZERO).await? {
-            Inspected::Archived(copied) => return Ok(Some(copied)),
-            Inspected::NotNow => return Ok(None),
-            Inspected::OlderFirst(compacted_to) => compacted_to,
+            SegmentInspection::Archived(copied) => return Ok(Some(copied)),
+            SegmentInspection::NotNow => return Ok(None),
+            SegmentInspection::OlderFirst(compacted_to) => compacted_to,
         };
         for older in self.sealed(log).await?.into_iter().filter(|older| *older < base) {
             let is_compacted =
                 self.archived.copy(log, older).is_some_and(|copy| copy.compacted_to >= compacted_to);
             if !is_compacted
-                && !matches!(self.inspect(log, older, check, compacted_to).await?, Inspected::Archived(_))
+                && !matches!(
+                    self.inspect(log, older, check, compacted_to).await?,
+                    SegmentInspection::Archived(_)
+                )
             {
                 return Ok(None);
             }
         }
         Ok(match self.inspect(log, base, check, compacted_to).await? {
-            Inspected::Archived(copied) => Some(copied),
-            Inspected::NotNow | Inspected::OlderFirst(_) => None,
+            SegmentInspection::Archived(copied) => Some(copied),
+            SegmentInspection::NotNow | SegmentInspection::OlderFirst(_) => None,
         })
     }
 
@@ -204,15 +210,17 @@ impl Uploader {
         &self,
         log: LogId,
         base: Offset,
-        check: Check,
+        check: CheckDepth,
         compacted_to: Offset,
-    ) -> Result<Inspected, ReplicaError> {
+    ) -> Result<SegmentInspection, ReplicaError> {
         let turn = self.locks.wait((log, base)).await;
         let this = self.clone();
         let inspected = self.blocking(async move {
             let _turn = turn;
             let (engine, _) = this.node.files()?;
-            let Some(_pin) = engine.pin_existing(vec![(log, base)]) else { return Ok(Inspected::NotNow) };
+            let Some(_pin) = engine.pin_existing(vec![(log, base)]) else {
+                return Ok(SegmentInspection::NotNow);
+            };
             let sealed = match engine.sealed_segment(log, base)? {
                 // Recovery can write a damaged index or footer again.
                 None if engine.inspect_again(log, base) => engine.sealed_segment(log, base)?,
@@ -220,17 +228,17 @@ impl Uploader {
             };
 
             drop(engine);
-            let Some((file, bytes)) = sealed else { return Ok(Inspected::NotNow) };
+            let Some((file, bytes)) = sealed else { return Ok(SegmentInspection::NotNow) };
             this.check_or_upload(file, bytes, check, compacted_to).await
         });
 
         let inspected = inspected.await;
         match &inspected {
-            Ok(Inspected::Archived(copied)) => self.archived.add(*copied),
+            Ok(SegmentInspection::Archived(copied)) => self.archived.add(*copied),
             Err(ReplicaError::Archive(ArchiveError::Unfit { .. } | ArchiveError::Unreadable { .. })) => {
                 self.mark_damage(log, base).await;
             }
-            Ok(Inspected::NotNow | Inspected::OlderFirst(_)) | Err(_) => {}
+            Ok(SegmentInspection::NotNow | SegmentInspection::OlderFirst(_)) | Err(_) => {}
         }
         inspected
     }
@@ -239,13 +247,13 @@ impl Uploader {
         &self,
         file: SegmentFile,
         bytes: Arc<dyn File>,
-        check: Check,
+        check: CheckDepth,
         needed: Offset,
-    ) -> Result<Inspected, ReplicaError> {
+    ) -> Result<SegmentInspection, ReplicaError> {
         let segment = ArchivedSegment::from(&file);
         let SegmentFile { log, base, .. } = file;
         let (Some(reader), Some(goal)) = (self.node.reader(log), self.node.compaction_goal(log)) else {
-            return Ok(Inspected::NotNow);
+            return Ok(SegmentInspection::NotNow);
         };
         let is_stable = base >= self.first_stable(&reader);
         let here = if is_stable && base < goal.keys { goal.keys } else { Offset::ZERO };
@@ -256,7 +264,11 @@ impl Uploader {
                 let like_here = if found.frames == file.digest { here } else { Offset::ZERO };
                 let compacted_to = found.compacted_to.max(like_here);
                 if compacted_to >= needed {
-                    return Ok(Inspected::Archived(Copied { segment, bytes: found.len, compacted_to }));
+                    return Ok(SegmentInspection::Archived(VerifiedCopy {
+                        segment,
+                        bytes: found.len,
+                        compacted_to,
+                    }));
                 }
                 replaced = Some(found);
             }
@@ -269,10 +281,10 @@ impl Uploader {
         }
 
         if !is_stable {
-            return Ok(Inspected::NotNow);
+            return Ok(SegmentInspection::NotNow);
         }
         if file.digest.is_some() && base < goal.tombstones && needed < goal.tombstones {
-            return Ok(Inspected::OlderFirst(goal.tombstones));
+            return Ok(SegmentInspection::OlderFirst(goal.tombstones));
         }
 
         Box::pin(keys::store_of_segment(&self.node, &self.archive, &file, bytes.as_ref())).await?;
@@ -284,7 +296,7 @@ impl Uploader {
         Box::pin(self.archive.upload(&file, here, read)).await?;
         self.node.metrics().archived_bytes.inc_by(file.len);
         tracing::debug!(%log, %base, bytes = file.len, "archived a segment");
-        Ok(Inspected::Archived(Copied { segment, bytes: file.len, compacted_to: here }))
+        Ok(SegmentInspection::Archived(VerifiedCopy { segment, bytes: file.len, compacted_to: here }))
     }
 
     /// Reads a part of a segment file, and takes at least the time that the limit of bandwidth demands.
@@ -308,7 +320,7 @@ impl Uploader {
     async fn mark_damage(&self, log: LogId, base: Offset) {
         let Some(reader) = self.node.reader(log) else { return };
         let verified = self.blocking(async move { Ok(reader.scrub(base, LogConfig::SEGMENT_BYTES_MAX)) });
-        if let Ok(Ok(Verified { bad, .. })) = verified.await {
+        if let Ok(Ok(VerifiedPiece { bad, .. })) = verified.await {
             tracing::warn!(%log, %base, ?bad, "a damaged segment is archived after its repair");
         }
     }

@@ -1,11 +1,13 @@
-//! The progress of the regular scrubs on the disk, in `DATA/scrubs`.
+//! The regular scrubs verify each *part* of a node's data (a segment, or the checkpoints and raft log of a
+//! raft group) once per interval. This module stores their progress in `DATA/scrubs`.
 //!
-//! A node that restarts every day could otherwise verify the same segments again and again. The file
-//! is replaced as a whole every few minutes. If it is lost or damaged, only the progress is lost: the
-//! parts count as new, and each is verified within the next interval.
+//! A node that restarts every day would otherwise verify the same segments again and again. The file is
+//! replaced as a whole every few minutes. If it is lost or damaged, only the progress is lost: the parts
+//! count as new, and each is verified within the next interval.
 //!
-//! The file has ages instead of times. So a clock that jumps while the node runs changes nothing, and one
-//! that is wrong at a start only makes the scrubs earlier or later.
+//! For each part, the file has the time since its last verification, and not the time of day of that
+//! verification. So a clock that jumps while the node runs changes nothing, and a clock that is wrong at a
+//! start only makes the scrubs earlier or later.
 //!
 //! Not here: what the ages are for (`super::schedule`).
 

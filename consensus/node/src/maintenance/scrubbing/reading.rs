@@ -1,14 +1,15 @@
-//! Reads and verifies one part of the node's data, and reports what is damaged.
+//! A regular scrub verifies one *part* at a time: a segment, or the checkpoints and the raft log of a raft
+//! group. This module reads a part, and starts the repair of any damage.
 //!
 //! | part | if it is damaged |
 //! |---|---|
-//! | records | The log marks them, and the node fetches them from another replica. |
+//! | records | The log records the damaged offsets, and the node fetches them from another replica. |
 //! | a checkpoint | The group writes a new one at once. |
 //! | an entry of the raft log | The group takes a checkpoint, and the raft log drops all entries that it covers. |
 //!
-//! If the disk refuses to read records, the node repairs them without a mark, because the error may pass.
-//! If they are still refused after an hour and other replicas exist, they are marked as damaged. Then a
-//! compacted log can also merge them from other nodes.
+//! If the disk refuses to read records, the node repairs them without marking them as damaged, because the
+//! error may pass. If the records are still refused after an hour and other replicas exist, they are marked
+//! as damaged. Then a compacted log can also merge them from other nodes.
 //!
 //! Not here: which part is next (`super::schedule`).
 

@@ -1,13 +1,14 @@
-//! The order and the pace of the regular scrubs.
+//! The regular scrubs must verify all data once per interval, without a burst of reads. This module decides
+//! their order and their pace.
 //!
-//! The data of a node has parts: each segment, and for each group its checkpoints with its raft log.
-//! The next part is always the one whose last verification is the longest ago. The pauses between two
-//! parts are such that all of them take three quarters of the interval. So a node that was down for
-//! some days is still in time, and a start does not begin everything at once. If parts are late
-//! nevertheless, the pauses are a quarter as long.
+//! The data of a node has parts: each segment, and for each raft group its checkpoints with its raft log. The
+//! next part is the part with the oldest verification. A part that could not be read is left out for a while.
+//! The pauses between two parts are such that all parts together take three quarters of the interval. So a
+//! node that was down for some days is still in time, and a start does not verify everything at once. If
+//! parts are late nevertheless, the pauses are a quarter as long.
 //!
-//! No part counts as verified before it was read. A part that is found for the first time counts as
-//! written now.
+//! A part that is listed for the first time counts as just written, so its turn comes after all known parts.
+//! After that, only a complete read renews its time.
 //!
 //! Not here: reading the parts (`super::reading`), and the file with the schedule (`super::progress`).
 

@@ -1,6 +1,6 @@
 //! Nodes that lose their disk: their replicas are replaced, or their groups are lost.
 
-use tidelog_state::cluster::{Replication, Want};
+use tidelog_state::cluster::{Replication, WantedRole};
 use tidelog_state::command::MetaCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
@@ -50,7 +50,7 @@ fn replicas_without_data_do_not_wait_for_a_lost_disk() {
 
         if has_begun {
             model.settle();
-            let place = |node| MetaCommand::PlaceReplica { group, node, want: Want::Voter };
+            let place = |node| MetaCommand::PlaceReplica { group, node, want: WantedRole::Voter };
             let from = *model.voters(group).iter().next().unwrap();
             model.apply(place(NodeId((from.get() + 1) % 3)));
             model.wipe(from);

@@ -3,11 +3,11 @@
 
 use tidelog_consensus::core::{EntryId, GroupStatus, Role};
 use tidelog_engine::directory::identity::Identity;
-use tidelog_state::cluster::{Replication, Want};
+use tidelog_state::cluster::{Replication, WantedRole};
 use tidelog_state::command::MetaCommand;
 use tidelog_wire::ids::{ClusterId, GroupId, NodeId, RaftIndex};
 
-use super::super::{Missing, ReplicaReadiness, replicas_ready, reports};
+use super::super::{ReplicaReadiness, UnreadyReason, replicas_ready, reports};
 use super::model::Model;
 
 const GROUP: GroupId = GroupId(1);
@@ -46,7 +46,7 @@ fn a_replica_is_ready_once_it_votes_and_has_all_committed_entries() {
     model.settle();
     let missing = |model: &mut Model, held| ready(model, 1, held).unwrap().missing;
     assert_eq!(missing(&mut model, 9), None);
-    assert_eq!(missing(&mut model, 8), Some(Missing::Behind));
+    assert_eq!(missing(&mut model, 8), Some(UnreadyReason::Behind));
 
     // Its disk is lost: the new replica must be added and become a voter first.
     model.wipe(NodeId(1));
@@ -63,7 +63,7 @@ fn a_replica_that_a_rebalance_adds_is_ignored() {
     let voters = model.voters(GROUP);
     let spare = (0..4).find(|node| !voters.contains(&NodeId(*node))).unwrap();
     assert_eq!(ready(&mut model, spare, 9), None, "it has no replica");
-    model.apply(MetaCommand::PlaceReplica { group: GROUP, node: NodeId(spare), want: Want::Voter });
+    model.apply(MetaCommand::PlaceReplica { group: GROUP, node: NodeId(spare), want: WantedRole::Voter });
     assert_eq!(ready(&mut model, spare, 0), None, "three others are voters");
 }
 
@@ -81,7 +81,7 @@ fn the_move_of_an_only_voter_is_not_ignored() {
     let from = model.voters(group).into_iter().next().unwrap().get();
     assert_eq!(ready_in(&mut model, group, from, 9).unwrap().missing, None);
     let to = (from + 1) % 3;
-    model.apply(MetaCommand::PlaceReplica { group, node: NodeId(to), want: Want::Voter });
+    model.apply(MetaCommand::PlaceReplica { group, node: NodeId(to), want: WantedRole::Voter });
     assert!(ready_in(&mut model, group, to, 9).unwrap().missing.is_some());
 
     model.settle();
@@ -102,7 +102,7 @@ fn a_new_group_that_has_lost_a_member_needs_its_replacement() {
     assert_eq!(ready_in(&mut model, group, 1, 0), None, "a new group has no records");
 
     model.wipe(NodeId(1));
-    let replacement = MetaCommand::PlaceReplica { group, node: NodeId(1), want: Want::Voter };
+    let replacement = MetaCommand::PlaceReplica { group, node: NodeId(1), want: WantedRole::Voter };
     if model.catalogue.group(group).unwrap().on(NodeId(1)).is_none() {
         model.apply(replacement);
     }
@@ -137,7 +137,7 @@ fn a_further_replica_of_a_channel_is_ignored_until_the_group_loses_one() {
         let spare = (0..5).find(|node| !voters.contains(&NodeId(*node))).unwrap();
         let staying = model.members(group).voters.iter().copied().collect();
         model.apply(MetaCommand::SetReplication { group, copies, staying });
-        model.apply(MetaCommand::PlaceReplica { group, node: NodeId(spare), want: Want::Voter });
+        model.apply(MetaCommand::PlaceReplica { group, node: NodeId(spare), want: WantedRole::Voter });
         assert_eq!(model.catalogue.group(group).unwrap().replication, Replication::Fixed(copies));
         assert_eq!(ready_in(&mut model, group, spare, 0), None);
         if before > 1 {
@@ -154,12 +154,12 @@ fn until_a_swap_is_complete_the_old_voter_counts_instead_of_the_new_one() {
     model.settle();
     let (old, new) = if model.voters(GROUP).contains(&NodeId(0)) { (0, 3) } else { (3, 0) };
     let replica = model.members(GROUP).replica_on(NodeId(old)).unwrap();
-    model.apply(MetaCommand::PlaceReplica { group: GROUP, node: NodeId(new), want: Want::Voter });
+    model.apply(MetaCommand::PlaceReplica { group: GROUP, node: NodeId(new), want: WantedRole::Voter });
     model.apply(MetaCommand::RetireReplica { group: GROUP, replica });
     assert_eq!(model.catalogue.group(GROUP).unwrap().replicas.len(), 4);
     assert_eq!(ready(&mut model, new, 0), None);
     assert_eq!(ready(&mut model, old, 9).unwrap().missing, None);
-    assert_eq!(ready(&mut model, old, 8).unwrap().missing, Some(Missing::Behind));
+    assert_eq!(ready(&mut model, old, 8).unwrap().missing, Some(UnreadyReason::Behind));
 
     model.wipe(NodeId(old));
     assert!(ready(&mut model, new, 0).unwrap().missing.is_some());

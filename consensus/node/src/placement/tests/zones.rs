@@ -105,7 +105,7 @@ fn fail_during_a_move(failing: &[NodeId]) {
     let is_swapping = |model: &Model| {
         let mut groups = model.catalogue.groups();
         groups.any(|(_, placement)| {
-            placement.replicas.values().any(|one| one.want == tidelog_state::cluster::Want::Gone)
+            placement.replicas.values().any(|one| one.want == tidelog_state::cluster::WantedRole::Gone)
         })
     };
 
@@ -131,7 +131,11 @@ fn a_second_move_swaps_the_voter_of_its_own_zone() {
     let moves = [voters[0], voters[1]].map(|replica| {
         let from = model.members(group).node_of(replica).unwrap();
         let to = NodeId((from.get() + 3) % 6);
-        model.apply(MetaCommand::PlaceReplica { group, node: to, want: tidelog_state::cluster::Want::Voter });
+        model.apply(MetaCommand::PlaceReplica {
+            group,
+            node: to,
+            want: tidelog_state::cluster::WantedRole::Voter,
+        });
         model.apply(MetaCommand::RetireReplica { group, replica });
         [from, to]
     });
@@ -145,18 +149,18 @@ fn a_second_move_swaps_the_voter_of_its_own_zone() {
 /// Regression: 16 moves waited for a failed node. No other group could change, so the removal of another node never ended.
 #[test]
 fn moves_to_a_failed_node_block_no_removal() {
-    use tidelog_state::cluster::Want;
+    use tidelog_state::cluster::WantedRole;
     let mut model = Model::in_zones("abcaa", 3, 16, 7);
     model.settle();
     for node in [3, 4].map(NodeId) {
         model.join(node);
-        model.apply(MetaCommand::PlaceReplica { group: GroupId::META, node, want: Want::Learner });
+        model.apply(MetaCommand::PlaceReplica { group: GroupId::META, node, want: WantedRole::Learner });
     }
 
     (0..200).for_each(|_| model.step_group(GroupId::META));
     for group in (1..=16).map(GroupId) {
         let replica = model.members(group).replica_on(NodeId(0)).unwrap();
-        model.apply(MetaCommand::PlaceReplica { group, node: NodeId(3), want: Want::Voter });
+        model.apply(MetaCommand::PlaceReplica { group, node: NodeId(3), want: WantedRole::Voter });
         model.apply(MetaCommand::RetireReplica { group, replica });
     }
     model.alive.remove(&NodeId(3));

@@ -1,13 +1,18 @@
-//! The rounds in which the leader of the meta group collects the loads, and plans with them.
+//! The catalogue (the cluster's replicated metadata) does not say how busy a log is. So the leader of the
+//! meta group (the raft group that replicates the catalogue) collects the loads of all nodes in rounds, and
+//! plans the balance with them.
 //!
-//! 1. Ask every node for its report. That needs no raft entry, and wakes no group.
-//! 2. Add the reports to the loads, and plan. Both look at each partition, so they run on a thread that may block.
+//! 1. Ask every node for its report. That needs no raft entry, and wakes no idle raft group that has stopped
+//!    its timers.
+//! 2. Add the reports to the loads, and plan. Both steps look at each partition, so they run on a thread that
+//!    may block.
 //! 3. Propose the commands, unless the nodes or the settings have changed meanwhile.
 //!
-//! A node that does not answer neither gets nor loses a replica here. A new leader begins without loads, and does not balance
-//! before it knows them.
+//! A node that does not answer neither gets nor loses a replica here. A new leader begins without loads, and
+//! does not balance before it knows the loads.
 //!
-//! Not here: the plans (`crate::placement`), and repairs and removals, which wait for no round (`super::membership`).
+//! Not here: the plans (`crate::placement`), and repairs and removals, which wait for no round
+//! (`super::membership`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +26,6 @@ use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::question::Question;
 use super::replacement::damaged_groups;
-use crate::mutex::locked;
 use crate::placement::{self, BalancePace, Disk, LoadReport, Loads, Move};
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::repair::group_of;
@@ -38,7 +42,7 @@ impl NodeHandle {
     /// The loads of the cluster. They are empty unless this node leads the meta group, and has had a round since its election.
     #[must_use]
     pub fn loads(&self) -> Arc<Loads> {
-        Arc::clone(&locked(&self.shared.load.known))
+        Arc::clone(&self.shared.load.known.lock())
     }
 
     /// The moves that are under way or will follow, also if the balancing is paused. Only the leader of the meta group has the
@@ -92,7 +96,7 @@ impl NodeHandle {
     pub(in crate::runtime) async fn balance_regularly(self, pace: BalancePace) {
         let leads = || self.status(GroupId::META).is_some_and(|meta| meta.serves);
         loop {
-            *locked(&self.shared.load.known) = Arc::new(Loads::new(pace));
+            *self.shared.load.known.lock() = Arc::new(Loads::new(pace));
             let mut members = Members::default();
             while leads() {
                 let nodes_change = self.unchanged_for(&mut members) < pace.settle;
@@ -134,7 +138,7 @@ impl NodeHandle {
         };
 
         let Ok((commands, loads)) = self.shared.executor.start_blocking(planning).await else { return };
-        *locked(&self.shared.load.known) = Arc::new(loads);
+        *self.shared.load.known.lock() = Arc::new(loads);
         let current = self.catalogue();
         if current.balance() == planned_with.balance() && current.members().eq(planned_with.members()) {
             self.propose_placement(commands).await;

@@ -1,18 +1,24 @@
-//! The time of the cluster. No other code of a node takes the time of day for a decision about data.
+//! Estimates the time of the cluster, so that one wrong clock cannot make retention delete records. No other
+//! code of a node takes the time of day for a decision about data.
 //!
 //! | purpose | method of the handle | while the time is in doubt |
 //! |---|---|---|
-//! | stamping | `stamp`, `append_time` | goes on, with the earliest time that it may be |
-//! | delivering, ending segments | `cluster_time` | the same |
+//! | stamping records | `stamp`, `append_time` | continues, with the earliest time that it may be |
+//! | delivering records, ending segments | `cluster_time` | continues, with the earliest time that it may be |
 //! | removing by age | `expired_before` | pauses |
 //!
-//! 1. After its start, a node takes the time from a node that knows it, or else from a majority of the clocks.
-//! 2. From then on, the time runs with the monotonic clock. It follows the clocks only in small steps (`rule`).
-//! 3. If the clocks leave it, it is in doubt until they return, or until an operator confirms them.
-//! 4. If the time then proves to have been behind, the stamps so far get that much more time (`memory`). A follower also
-//!    learns that from the stamps that it gets.
+//! 1. After its start, a node takes the time from a node that knows the time, or else from a majority of the
+//!    clocks.
+//! 2. From then on, the time runs with the monotonic clock. The time follows the wall clocks only in small
+//!    steps (`rule`).
+//! 3. If the wall clocks jump away, the time is *in doubt* until they return, or until an operator confirms
+//!    them.
+//! 4. If the time then proves to have been behind, the records stamped so far are kept longer by that
+//!    difference, because their timestamps are too low (`memory`). A follower also learns from the stamps of
+//!    its leader that the leader's time is behind.
 //!
-//! So a minority of the clocks never moves the time ahead, and a time that was behind makes no record older.
+//! So a minority of the clocks never moves the time ahead, and a time that was behind makes no record look
+//! older than it is.
 //!
 //! Not here: asking the nodes (`super::time_sync`), and what is removed (`crate::maintenance`).
 
@@ -21,17 +27,16 @@ pub(in crate::runtime) mod rule;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use raft::eraftpb::{EntryType, Message};
 use tidelog_engine::directory::Clock;
 use tidelog_state::command::append_time;
 use tidelog_wire::ids::TimestampMs;
 
-use memory::Memory;
+use memory::TimeMemory;
 use rule::{Moment, TimeState};
-
-use crate::mutex::locked;
 
 /// What one node knows about the time, with its clock.
 #[derive(Debug)]
@@ -41,14 +46,14 @@ pub(in crate::runtime) struct ClusterTime {
 }
 
 impl ClusterTime {
-    pub(in crate::runtime) fn new(clock: Arc<dyn Clock>, memory: Memory) -> Self {
+    pub(in crate::runtime) fn new(clock: Arc<dyn Clock>, memory: TimeMemory) -> Self {
         Self { state: Mutex::new(TimeState::new(memory, moment(clock.as_ref()))), clock }
     }
 
     /// The state, and the clocks of this node now.
     pub(super) fn lock(&self) -> (MutexGuard<'_, TimeState>, Moment) {
         let now = moment(self.clock.as_ref());
-        (locked(&self.state), now)
+        (self.state.lock(), now)
     }
 
     /// Checks the stamps of the records that the leader has taken in its term, and has not acknowledged yet. Other ones

@@ -1,21 +1,26 @@
-//! Confirms that the catalogue of this node is current. A node that cannot do that is cut off.
+//! A node that has lost contact with its cluster may still know deleted channels, users and permissions. So
+//! each node keeps confirming that its catalogue (the cluster's replicated metadata) is current. A node that
+//! cannot do that is *cut off*.
 //!
-//! 1. Twice a second, the node asks for a read index of the meta group. It asks its own replica, and
-//!    all connected peers if that takes too long. So one dead link does not cut a node off.
-//! 2. Once it has applied this index, it knows every change from before the question. The time of the
+//! 1. Twice a second, the node asks for a read index of the meta group (section 6.4 of Ongaro's thesis,
+//!    <https://github.com/ongardie/dissertation>). The node asks its own replica, and all connected peers if
+//!    that takes too long. So one dead link does not cut a node off.
+//! 2. Once the node has applied this index, it knows every change from before the question. The time of the
 //!    question is the time of the confirmation.
 //! 3. The age of the last confirmation decides what the node may do ([`Confirmation`]).
 //!
-//! Each caller compares the age with the clock. So a process that was paused, or whose tasks are
-//! late, never relies on an old confirmation. Only the node's own monotonic clock counts.
+//! Each caller compares the age with the clock. So a process that was paused, or whose tasks are late, never
+//! relies on an old confirmation. Only the node's own monotonic clock counts.
 //!
-//! A node confirms nothing before the catalogue lists its current start. The only node of a cluster
-//! needs no confirmation after that, because no other node can change its catalogue.
+//! A node confirms nothing before the catalogue lists its current start. The only node of a cluster needs no
+//! confirmation after that, because no other node can change its catalogue.
 //!
-//! A node whose apply hangs is cut off too, also while its catalogue is current. It can acknowledge nothing.
-//! The same holds for a node that lacks the master key of the cluster.
+//! A node whose apply thread hangs counts as cut off too, even if its catalogue is current, because it can
+//! acknowledge nothing. So does a node that lacks the cluster's master key for encryption. Neither rule
+//! applies to the only node of a cluster.
 //!
-//! A node that is cut off transfers its leadership from this task, because the membership task may wait for apply.
+//! A node that is cut off transfers its leadership from this task, because the membership task may wait for
+//! apply.
 //!
 //! Not here: what nodes know of each other (`super::peer_views`), and what clients notice (the front-ends).
 

@@ -1,14 +1,19 @@
-//! Asks the other nodes for the damaged entries of the replicas on this node, one replica after the other.
+//! A replica with damaged raft entries stays halted (it takes no part in its raft group) until it has copies
+//! of them. This task asks the other nodes for the copies, one replica after the other, and decides when a
+//! replica gives up.
 //!
 //! 1. An attempt asks all connected nodes at once, and repeats that as long as their answers help.
-//! 2. If nothing is missing any more, it repairs the raft log, and the replica restarts.
+//! 2. If nothing is missing any more, the task repairs the raft log, and the replica restarts.
 //! 3. Otherwise the next attempt follows after a pause.
 //!
-//! A replica gives up, so that the cluster replaces it, if one of these has held for [`PATIENCE`]:
-//! - The leader of its group confirms a majority without it. That also covers a disk that is too full for the repair.
-//! - All other members answer, and cannot help. That does not count if the disk only refuses an entry.
+//! A replica gives up, so that the cluster replaces it, if one of these conditions has held for [`PATIENCE`]:
+//! - The leader of its raft group confirms a majority without it. That also covers a disk that is too full
+//!   for the repair.
+//! - All other members answer, and cannot help. That does not count if the disk only refuses to read an
+//!   entry, because that entry may be intact.
 //!
-//! Otherwise it waits without a time limit: a node that is down may have the only intact copy.
+//! It gives up at once if the catalogue (the cluster's replicated metadata) already lists it as lost.
+//! Otherwise the replica waits without a time limit: a node that is down may have the only intact copy.
 //!
 //! Not here: which copies are right (`crate::entry_repair`).
 
@@ -75,7 +80,7 @@ struct Attempts {
 
 /// How the requests of one attempt have ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fetched {
+enum FetchOutcome {
     Everything,
     /// All other members have answered, and something is still missing.
     NobodyHelps,
@@ -113,7 +118,7 @@ impl Attempts {
 
         let fetched = self.fetch(&mut damaged).await;
         let damaged = Arc::new(damaged);
-        if fetched == Fetched::Everything {
+        if fetched == FetchOutcome::Everything {
             match self.repair(&damaged).await {
                 Ok(()) => return Ok(()),
                 Err(reason) => {
@@ -122,7 +127,7 @@ impl Attempts {
             }
         }
 
-        let is_lost = fetched == Fetched::NobodyHelps && !damaged.has_refusals();
+        let is_lost = fetched == FetchOutcome::NobodyHelps && !damaged.has_refusals();
         if !is_lost && !self.node.may_replace(group, replica).await {
             return Ok(());
         }
@@ -136,7 +141,7 @@ impl Attempts {
         Ok(())
     }
 
-    async fn fetch(&self, damaged: &mut DamagedLog) -> Fetched {
+    async fn fetch(&self, damaged: &mut DamagedLog) -> FetchOutcome {
         while let Some(request) = damaged.request() {
             let mut silent: BTreeSet<NodeId> = damaged.nodes();
             silent.remove(&self.node.identity().node);
@@ -146,10 +151,10 @@ impl Attempts {
             });
             let helped = self.node.shared.executor.timeout(ANSWER_MAX, asked).await;
             if helped != Ok(Some(())) {
-                return if silent.is_empty() { Fetched::NobodyHelps } else { Fetched::Unanswered };
+                return if silent.is_empty() { FetchOutcome::NobodyHelps } else { FetchOutcome::Unanswered };
             }
         }
-        Fetched::Everything
+        FetchOutcome::Everything
     }
 
     async fn repair(&self, damaged: &Arc<DamagedLog>) -> Result<(), ReplicaError> {

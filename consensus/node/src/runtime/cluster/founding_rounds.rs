@@ -1,4 +1,6 @@
-//! Takes an empty node through the founding rule: asks the other nodes, and begins its first replica.
+//! A node with an empty directory must find out whether to found a cluster or to join one. This module asks
+//! the other nodes, applies the founding rule (found a cluster only if all configured nodes are empty), and
+//! starts the first replica of a founder.
 //!
 //! The task that registers the node calls this before each attempt (`super::register`).
 //!
@@ -13,7 +15,7 @@ use tokio::sync::Mutex;
 
 use super::question::Question;
 use crate::runtime::founding::{
-    FoundingAction, FoundingError, Genesis, Phase, Round, Stage, Standing, Waiting, forget, judge,
+    FoundingAction, FoundingDelay, FoundingError, Genesis, Phase, Round, Stage, Standing, forget, judge,
     other_zones, take, write,
 };
 use crate::runtime::handle::NodeHandle;
@@ -27,7 +29,7 @@ const LISTENING: Duration = Duration::from_secs(5);
 
 /// What the registration does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum FoundingOutcome {
     /// The node is not empty, and registers as usual.
     Register,
     /// The node has begun the meta group of a new cluster just now.
@@ -37,13 +39,16 @@ pub(super) enum Next {
 }
 
 /// Asks the other nodes if this one is empty, and founds the cluster or takes its genesis if the rule says so.
-pub(super) async fn advance(node: &NodeHandle, replicas: &Mutex<Replicas>) -> Result<Next, Waiting> {
+pub(super) async fn advance(
+    node: &NodeHandle,
+    replicas: &Mutex<Replicas>,
+) -> Result<FoundingOutcome, FoundingDelay> {
     let founding = &node.shared.founding;
     let round = match founding.phase() {
         Phase::Empty(round) => round,
         Phase::Taking(genesis) => return begin(node, replicas, genesis).await,
-        Phase::Duplicate => return Err(Waiting::Duplicate),
-        Phase::Joining | Phase::Founder(_) | Phase::Member => return Ok(Next::Register),
+        Phase::Duplicate => return Err(FoundingDelay::Duplicate),
+        Phase::Joining | Phase::Founder(_) | Phase::Member => return Ok(FoundingOutcome::Register),
     };
 
     let genesis = match ask_all(node, false).await {
@@ -51,15 +56,19 @@ pub(super) async fn advance(node: &NodeHandle, replicas: &Mutex<Replicas>) -> Re
             count_refusal(node, replicas, round, false).await?;
             return Err(waiting);
         }
-        FoundingAction::Join(member) => return Ok(Next::Join { round, member }),
+        FoundingAction::Join(member) => return Ok(FoundingOutcome::Join { round, member }),
         FoundingAction::Take(genesis) => genesis,
         FoundingAction::Found(founders) => {
+            debug_assert!(
+                founding.plan.hosts.iter().all(|host| founders.contains_key(host)),
+                "a cluster is founded only after every host has answered that it is empty"
+            );
             let genesis = founding.genesis(&founders)?;
             if founders.len() == 1 {
                 node.shared.executor.sleep(LISTENING).await;
             }
             if ask_all(node, true).await != FoundingAction::Found(founders) {
-                return Err(Waiting::Changed);
+                return Err(FoundingDelay::Changed);
             }
             tracing::info!("all nodes in `peers` are empty: founding a new cluster");
             genesis
@@ -70,9 +79,13 @@ pub(super) async fn advance(node: &NodeHandle, replicas: &Mutex<Replicas>) -> Re
 }
 
 /// Notes durably that the node is no longer empty. Call it before the first replica of a node that joins.
-pub(super) async fn join(node: &NodeHandle, replicas: &Replicas, next: Next) -> Result<(), Waiting> {
+pub(super) async fn join(
+    node: &NodeHandle,
+    replicas: &Replicas,
+    next: FoundingOutcome,
+) -> Result<(), FoundingDelay> {
     let founding = &node.shared.founding;
-    if let Next::Join { round, .. } = next {
+    if let FoundingOutcome::Join { round, .. } = next {
         founding.leave(round, Phase::Joining)?;
     }
     if founding.phase() == Phase::Joining {
@@ -90,7 +103,7 @@ pub(super) async fn count_refusal(
     replicas: &Mutex<Replicas>,
     round: Round,
     is_taken: bool,
-) -> Result<(), Waiting> {
+) -> Result<(), FoundingDelay> {
     let founding = &node.shared.founding;
     if !founding.is_duplicate(is_taken || node.transport().is_some_and(|transport| transport.is_id_taken())) {
         return Ok(());
@@ -100,7 +113,8 @@ pub(super) async fn count_refusal(
     on_disk(node, move || write(&engine, Stage::Duplicate)).await
 }
 
-/// One round: asks every connected node at once. Guests count too, because nobody is a member yet.
+/// One round: asks every connected node at once. Nodes that the catalogue does not list count too, because
+/// nobody is a member yet.
 async fn ask_all(node: &NodeHandle, confirms: bool) -> FoundingAction {
     let peers = node.transport().map(|transport| transport.reachable()).unwrap_or_default();
     let ask = |peer: NodeId| {
@@ -122,26 +136,30 @@ async fn ask_all(node: &NodeHandle, confirms: bool) -> FoundingAction {
     other_zones(verdict, &plan.hosts, &plan.zones, &answers)
 }
 
-async fn begin(node: &NodeHandle, replicas: &Mutex<Replicas>, genesis: Genesis) -> Result<Next, Waiting> {
+async fn begin(
+    node: &NodeHandle,
+    replicas: &Mutex<Replicas>,
+    genesis: Genesis,
+) -> Result<FoundingOutcome, FoundingDelay> {
     let replicas = replicas.lock().await;
     let engine = Arc::clone(&replicas.engine);
     let raft_log = Arc::clone(&replicas.raft_log);
     let taken = genesis.clone();
     let replica = on_disk(node, move || take(&engine, raft_log.as_ref(), &taken)).await?;
     let begun = replicas.begin(GroupId::META, replica, None).await;
-    begun.map_err(|error| Waiting::Failed { reason: error.to_string() })?;
+    begun.map_err(|error| FoundingDelay::Failed { reason: error.to_string() })?;
     node.shared.founding.arrive(Phase::Founder(genesis));
     tracing::info!("this node is a founder of the new cluster");
-    Ok(Next::Begun)
+    Ok(FoundingOutcome::Begun)
 }
 
 async fn on_disk<T: Send + 'static>(
     node: &NodeHandle,
     work: impl FnOnce() -> Result<T, FoundingError> + Send + 'static,
-) -> Result<T, Waiting> {
+) -> Result<T, FoundingDelay> {
     match node.shared.executor.start_blocking(async move { work() }).await {
-        Ok(done) => done.map_err(|error| Waiting::Failed { reason: error.to_string() }),
-        Err(_) => Err(Waiting::Failed { reason: "the node is stopping".to_owned() }),
+        Ok(done) => done.map_err(|error| FoundingDelay::Failed { reason: error.to_string() }),
+        Err(_) => Err(FoundingDelay::Failed { reason: "the node is stopping".to_owned() }),
     }
 }
 

@@ -1,15 +1,18 @@
-//! How good the links to the other nodes are, and which replicas should not lead because of theirs.
+//! Measures the links to the other nodes, and finds the replicas that should not lead because of bad links.
 //!
-//! A link that loses a tenth of its packets stays connected, but carries almost nothing. A leader behind it delays all
-//! appends of its groups, although the other voters could work without it.
+//! A link that loses a tenth of its packets stays connected, but carries almost nothing. A leader behind such
+//! a link delays all appends of its raft groups, although the other voters could work without it.
 //!
-//! 1. About once a second, a node samples the counters of each connection. It keeps the last [`SAMPLES_MAX`] samples.
-//! 2. The **loss** of a link leaves out the worst quarter of them, and its **round trip** is their minimum. So a burst or a
-//!    pause of a process makes no link bad.
+//! 1. About once a second, a node samples the counters of each connection. It keeps the last [`SAMPLES_MAX`]
+//!    samples.
+//! 2. The **loss** of a link leaves out the worst quarter of the samples, and its **round trip** is their
+//!    minimum. So a burst or a pause of a process makes no link bad.
 //! 3. Each link gets a [`Grade`]. Nodes tell each other their grades (`super::peer_views`).
-//! 4. A voter is as good as the worst link that it needs for a majority. A bad leader gives its group to a good voter,
-//!    and a good leader only to a good one. The gap between these grades keeps a group from going back and forth.
-//! 5. The load of a leader can make its own links bad, and leaves with it. So a bad link is good only [`PROBATION_ROUNDS`] later.
+//! 4. A voter has the grade of the worst link that it needs for a majority. A bad leader transfers its
+//!    leadership to a good voter. A leader does not hand over to the preferred leader if that voter has a
+//!    worse grade. The grade between good and bad keeps the leadership from going back and forth.
+//! 5. The load of a leader can make its own links bad, and that load disappears with the leadership. So a bad
+//!    link can count as good again only after [`PROBATION_ROUNDS`] more samples.
 //!
 //! Grades are hints for the choice of a leader. No decision about data uses them.
 

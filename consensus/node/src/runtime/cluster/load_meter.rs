@@ -1,12 +1,14 @@
-//! Measures the sizes and rates of the logs of this node, whenever the leader of the meta group asks.
+//! The leader of the meta group (the raft group that replicates the cluster's metadata) needs the size and
+//! the append rate of each log to balance the cluster. This module measures them for the logs of this node,
+//! whenever that leader asks.
 //!
-//! Followers measure too, so a new leader knows its rates at once. Rates come from counters in memory. The sizes of files are read
-//! only for logs that have changed, and only now and then.
+//! Followers measure too, so a new leader knows its rates at once. Rates come from counters in memory. The
+//! sizes of files are read only for logs that have changed, and only now and then.
 
 use std::time::Duration;
 
 use tidelog_engine::log::LogReader;
-use tidelog_engine::log::compaction::Compacted;
+use tidelog_engine::log::compaction::CompactionProgress;
 use tidelog_state::machine::LogReaders;
 use tidelog_wire::ids::{LogId, Offset};
 
@@ -20,18 +22,18 @@ const SIZES_EVERY: Duration = Duration::from_secs(15);
 pub(in crate::runtime) struct LoadMeter {
     at: Duration,
     /// In the order of the logs, so that a round needs no search.
-    logs: Vec<(LogId, Measured)>,
+    logs: Vec<(LogId, LogMeasurement)>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Measured {
+struct LogMeasurement {
     appended: u64,
     bytes: u64,
     /// When the sizes of the files were read, and the content of the log at that time.
     sized: (Duration, Content),
 }
 
-type Content = (Offset, Offset, Compacted);
+type Content = (Offset, Offset, CompactionProgress);
 
 fn content(reader: &LogReader) -> Content {
     (reader.first_kept(), reader.end(), reader.compacted())
@@ -53,13 +55,13 @@ impl LoadMeter {
             // The counter of a log that was opened again begins at zero.
             let before = known.and_then(|(_, known)| Some((known, appended.checked_sub(known.appended)?)));
             let measured = match before {
-                Some((Measured { bytes, sized, .. }, growth))
+                Some((LogMeasurement { bytes, sized, .. }, growth))
                     if now.saturating_sub(sized.0) < SIZES_EVERY || sized.1 == content(&reader) =>
                 {
-                    Measured { appended, bytes: bytes.saturating_add(growth), sized }
+                    LogMeasurement { appended, bytes: bytes.saturating_add(growth), sized }
                 }
                 Some(_) | None => {
-                    Measured { appended, sized: (now, content(&reader)), bytes: reader.file_bytes() }
+                    LogMeasurement { appended, sized: (now, content(&reader)), bytes: reader.file_bytes() }
                 }
             };
 

@@ -1,9 +1,11 @@
-//! Replicas on this node that have lost votes or entries.
+//! A replica that has lost votes or entries must never vote again, so the cluster must replace it. This
+//! module handles such replicas on this node.
 //!
-//! 1. The status of each shows the last entry that its files still have (`crate::unsafe_recovery`). If its group has
-//!    no majority, `tidelog cluster recover` compares that with the other replicas.
-//! 2. Each requests its replacement, but only after the leader of its group has confirmed a majority without
-//!    it. Until then, its files may have the only copy of acknowledged records.
+//! 1. The status of each replica shows the last entry that its files still have (`crate::unsafe_recovery`).
+//!    If its raft group has no majority, `tidelog cluster recover` compares that entry with the other
+//!    replicas.
+//! 2. Each replica requests its replacement, but only after the leader of its group has confirmed a majority
+//!    without it. Until then, its files may have the only copy of acknowledged records.
 //!
 //! Not here: the replica of the meta group, and a node that has lost its whole raft log (`super::register`).
 

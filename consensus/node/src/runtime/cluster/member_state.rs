@@ -1,21 +1,23 @@
-//! What a node remembers about itself as a member: its last confirmation, the views of its peers, and its
-//! readiness. The handle of the node owns all of it.
+//! Background tasks find out how a node stands in its cluster, and requests need the results at once. This
+//! file has the stored results: when the catalogue (the cluster's replicated metadata) was last confirmed to
+//! be current, which nodes and leaders the peers see, the loads of the cluster, and whether the replicas of
+//! this node have caught up. The handle of the node owns all of them.
 //!
 //! Not here: how the node finds that out (`super::confirmation`, `super::peer_views`, `super::readiness`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::transport::Later;
+use parking_lot::{Mutex, MutexGuard};
+use tidelog_consensus::transport::BoxFuture;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, Term};
 
 use super::link_quality::{Grade, LinkMeter};
 use super::load_meter::LoadMeter;
-use crate::mutex::locked;
 use crate::placement::{Loads, ReplicaReadiness};
 
 /// A confirmation is recent for this time.
@@ -26,16 +28,16 @@ pub(super) const GONE: Duration = Duration::from_secs(5);
 pub(super) const LISTED_MAX: usize = 2_048;
 
 /// Answers the requests that the brokers of other members send to the broker of this node.
-pub type BrokerService = dyn Fn(Bytes) -> Later<'static, Bytes> + Send + Sync;
+pub type BrokerService = dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync;
 
 /// The last confirmation of a node.
 #[derive(Debug, Default)]
-pub(in crate::runtime) struct Confirmed {
+pub(in crate::runtime) struct LastConfirmation {
     /// Its time on the node's clock in microseconds, plus one. 0 before the first one.
     at: AtomicU64,
 }
 
-impl Confirmed {
+impl LastConfirmation {
     /// The catalogue has all changes from before this time.
     pub(in crate::runtime) fn at(&self) -> Option<Duration> {
         self.at.load(Ordering::Acquire).checked_sub(1).map(Duration::from_micros)
@@ -89,7 +91,7 @@ pub(super) struct LastViews {
 
 impl PeerViews {
     pub(super) fn known(&self) -> MutexGuard<'_, LastViews> {
-        locked(&self.0)
+        self.0.lock()
     }
 
     /// Whether `node` has told that it serves. `None` if it did not answer the last question.
@@ -132,7 +134,7 @@ impl PeerViews {
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct LoadState {
     pub(super) meter: Arc<tokio::sync::Mutex<LoadMeter>>,
-    /// Those of the cluster, while this node leads the meta group.
+    /// The loads of the cluster, while this node leads the meta group.
     pub(super) known: Mutex<Arc<Loads>>,
     /// Only one dry run computes at a time.
     pub(super) dry_run: Arc<tokio::sync::Mutex<()>>,

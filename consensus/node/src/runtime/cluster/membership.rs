@@ -1,22 +1,26 @@
-//! Membership: repeats the steps that bring replicas and members closer to the catalogue's intent.
+//! Membership: the catalogue (the cluster's replicated metadata) only says which replicas and members each
+//! raft group should have. This task makes that intent real, step by step.
 //!
-//! In each pass, a task compares the catalogue with the node's replicas and does what
-//! [`crate::placement`] returns:
+//! In each pass, the task compares the catalogue with the node's replicas and does what [`crate::placement`]
+//! returns:
 //! 1. It tells the transport the address and incarnation of each node (the transport's directory).
-//! 2. It starts the replicas that this node should have, and stops others.
-//! 3. It restarts replicas that a disk error has halted (`crate::runtime::replicas::resuming`),
-//!    requests a replacement for those that have lost state (`super::lost_replicas`), and repairs
-//!    damaged segments (`crate::runtime::replicas::repair`) and entries (`super::entry_repairs`).
-//! 4. For each group that this node leads, it takes the next step. If its disk is full
-//!    (`crate::runtime::full_disks`), leaders are kept off it, its links are bad (`super::link_quality`), or it cannot read
-//!    some records, it transfers
-//!    the leadership. Otherwise it changes members or sends a report. At last it transfers the leadership to the preferred leader, once that node has
-//!    served and kept up for a while, and clients can know its address (`super::recent_starts`).
-//! 5. If this node leads the meta group, it proposes the next changes of the intent.
+//! 2. It starts the replicas that this node should have, and stops the other replicas.
+//! 3. It restarts replicas that a disk error has halted, that is, taken out of service
+//!    (`crate::runtime::replicas::resuming`), requests a replacement for replicas that have lost votes or
+//!    entries (`super::lost_replicas`), and repairs damaged segments (`crate::runtime::replicas::repair`) and
+//!    entries (`super::entry_repairs`).
+//! 4. For each group that this node leads, it takes the next step. It transfers the leadership if the node
+//!    should not lead: the disk is full (`crate::runtime::full_disks`), an operator keeps leaders off the
+//!    node, the links are bad (`super::link_quality`), or some records are unreadable. Otherwise the task
+//!    changes members or reports the members to the catalogue. Last, it transfers the leadership to the
+//!    preferred leader. That node must have served and kept up for a while, and clients must have had time to
+//!    learn its address (`super::recent_starts`).
+//! 5. If this node leads the meta group (the raft group that replicates the catalogue), it proposes the next
+//!    changes of the intent.
 //!
-//! Every step can be repeated, and is repeated until it has an effect. So the task stores no
-//! answers, and it does not matter which node took the previous step. A group that needs no step is
-//! skipped until its status or the catalogue changes.
+//! Every step can be repeated, and is repeated until it has an effect. So the task stores no answers, and it
+//! does not matter which node took the previous step. A group that needs no step is skipped until its status
+//! or the catalogue changes.
 //!
 //! Not here: the registration of this node (`super::register`), and how replicas start and stop
 //! (`crate::runtime::replicas`).
@@ -27,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::{GroupStatus, Input, MemberChange, Members, Remedy, Role};
-use tidelog_consensus::transport::{Directory, KnownIncarnation, KnownNode, Network, Seen};
+use tidelog_consensus::transport::{Directory, KnownIncarnation, KnownNode, Network, NodeStart};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_state::cluster::{NodeState, UNBOUND};
 use tidelog_state::command::MetaCommand;
@@ -40,20 +44,20 @@ use super::lost_replicas::LostReplicas;
 use super::meta_requests::ask_leader;
 use super::question::Question;
 use super::recent_starts::RecentStarts;
-use crate::placement::{self, Loads, StartAs, Step};
+use crate::placement::{self, InitialState, Loads, Step};
 use crate::runtime::executor::is_running;
 use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;
 use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::replicas::repair::Repairs;
-use crate::runtime::replicas::resuming::{Help, Stopped};
+use crate::runtime::replicas::resuming::{HaltAction, HaltedReplicas};
 
 /// Minimum time between two passes.
 const PACE: Duration = Duration::from_millis(50);
 /// Maximum time between two passes.
 const IDLE: Duration = Duration::from_secs(1);
-/// The same while a step must be checked again soon.
+/// Maximum time between two passes while a step must be checked again soon.
 const RECHECK: Duration = Duration::from_millis(100);
 /// A step for a group that had no effect is repeated after this time.
 const AGAIN: Duration = Duration::from_millis(500);
@@ -76,12 +80,12 @@ pub(in crate::runtime) struct Membership {
     pub(in crate::runtime) transport: Option<Arc<dyn Network>>,
     /// Reports of the apply thread for a meta group that another node leads.
     pub(in crate::runtime) reports: mpsc::Receiver<MetaCommand>,
-    pub(in crate::runtime) state: State,
+    pub(in crate::runtime) state: MembershipState,
 }
 
 /// What the task remembers between two passes.
 #[derive(Default)]
-pub(in crate::runtime) struct State {
+pub(in crate::runtime) struct MembershipState {
     /// The directory that the transport got last.
     known: Option<Directory>,
     /// Led groups that needed no step, with their status at that time.
@@ -89,7 +93,7 @@ pub(in crate::runtime) struct State {
     /// The catalogue for which `settled` is valid.
     settled_by: Option<Arc<Catalogue>>,
     /// The last step for each group.
-    acted: BTreeMap<GroupId, Acted>,
+    acted: BTreeMap<GroupId, LastStep>,
     /// Since when a group's preferred leader has kept up, if that is another node.
     kept_up: BTreeMap<GroupId, (NodeId, Duration)>,
     recent_starts: RecentStarts,
@@ -99,13 +103,13 @@ pub(in crate::runtime) struct State {
     asks: Vec<oneshot::Receiver<()>>,
     /// The input of the last plan, if that was empty.
     planned: Option<PlanInput>,
-    stopped: Stopped,
+    stopped: HaltedReplicas,
     lost: LostReplicas,
     repairs: Repairs,
     entry_repairs: EntryRepairs,
 }
 
-impl State {
+impl MembershipState {
     /// A node gets no leadership back within `leader_delay` after its start.
     pub(in crate::runtime) fn new(leader_delay: Duration) -> Self {
         Self { recent_starts: RecentStarts::new(leader_delay), ..Self::default() }
@@ -113,7 +117,7 @@ impl State {
 }
 
 /// A step that this node has taken.
-struct Acted {
+struct LastStep {
     at: Duration,
     step: Discriminant<Step>,
     /// The members of the group at that time.
@@ -250,7 +254,7 @@ impl Membership {
                 continue;
             }
 
-            let genesis = catalogue.group(group).filter(|_| start_as == StartAs::Genesis);
+            let genesis = catalogue.group(group).filter(|_| start_as == InitialState::Genesis);
             let begun = match replicas.claim_logs(&catalogue, group).await {
                 Ok(()) => replicas.begin(group, replica, genesis).await,
                 refused => refused,
@@ -305,13 +309,13 @@ impl Membership {
         let due = self.state.stopped.due(&self.node.group_status(), self.node.clock().now());
         for (group, replica, help) in due {
             match help {
-                Help::Restart => _ = replicas.resume(group, replica).await,
-                Help::RestartOrReplace => {
+                HaltAction::Restart => _ = replicas.resume(group, replica).await,
+                HaltAction::RestartOrReplace => {
                     if replicas.resume(group, replica).await == Some(Remedy::RestartForAWhile) {
                         self.give_up(group, replica).await;
                     }
                 }
-                Help::Replace => self.give_up(group, replica).await,
+                HaltAction::Replace => self.give_up(group, replica).await,
             }
         }
     }
@@ -334,13 +338,13 @@ impl Membership {
     fn take_step(&mut self, status: &GroupStatus, step: &Step) -> bool {
         let now = self.node.clock().now();
         let step = discriminant(step);
-        let is_waiting = |acted: &Acted| {
+        let is_waiting = |acted: &LastStep| {
             acted.step == step && acted.members == status.members && now.saturating_sub(acted.at) < AGAIN
         };
         let due = !self.state.acted.get(&status.group).is_some_and(is_waiting);
         if due {
             let members = status.members.clone();
-            self.state.acted.insert(status.group, Acted { at: now, step, members });
+            self.state.acted.insert(status.group, LastStep { at: now, step, members });
         }
 
         // If the step has no effect, nothing else starts the next pass.
@@ -597,12 +601,12 @@ pub fn directory(identity: Identity, index: RaftIndex, catalogue: &Catalogue) ->
             (_, UNBOUND, _) => KnownIncarnation::Unbound,
             // A founder that has not registered yet. Every start has a higher boot epoch.
             (_, incarnation, None) => {
-                KnownIncarnation::Bound(Seen { incarnation, boot_epoch: BootEpoch::ZERO, session: 0 })
+                KnownIncarnation::Bound(NodeStart { incarnation, boot_epoch: BootEpoch::ZERO, session: 0 })
             }
             (_, incarnation, Some(record)) => {
                 let boot_epoch = record.boot_epoch;
                 let session = record.session;
-                KnownIncarnation::Bound(Seen { incarnation, boot_epoch, session })
+                KnownIncarnation::Bound(NodeStart { incarnation, boot_epoch, session })
             }
         };
         let address = known.record.as_ref().and_then(|record| record.peer.parse().ok());

@@ -1,14 +1,16 @@
-//! Requests to the leader of the meta group, and its answers.
+//! Only the leader of the meta group can change the catalogue (the cluster's replicated metadata), but every
+//! node needs changes. This module forwards commands to that leader, and answers the requests of other nodes.
 //!
 //! A node registers, joins, reports and requests new replicas with commands for the meta group:
 //! 1. If the node leads the meta group, it proposes the command itself.
-//! 2. Otherwise it sends the command to the leader. If it does not know the leader, it asks any
-//!    node that it can reach, and that node names the leader.
+//! 2. Otherwise it sends the command to the leader. If it does not know the leader, it asks any node that it
+//!    can reach, and that node names the leader.
 //! 3. The receiver checks that the sender may send the command ([`Proposer`]), and proposes it.
 //!
 //! Each attempt has a time limit. The node's own tasks make one attempt, because they check again later what
-//! is still to be done. [`NodeHandle::change_catalogue`] repeats the attempts for a client. An attempt ends at the first
-//! unknown outcome, so only that function must remember one.
+//! is still to be done. [`NodeHandle::change_catalogue`] repeats the attempts for a client. An attempt ends
+//! at the first unknown outcome, because the command may have been applied. So only `change_catalogue` must
+//! remember that an earlier attempt had an unknown outcome.
 //!
 //! `super::question` has the format of requests and answers.
 
@@ -18,12 +20,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::transport::{
-    ANSWER_BYTES_MAX, AskSource, Asker, LaterAnswer, Network, TransportError,
+    ANSWER_BYTES_MAX, AnswerFuture, AskSource, Asker, Network, TransportError,
 };
 use tidelog_engine::seeded;
 use tidelog_state::cluster::{LOST_STATE, NodeRecord, NodeState, UNBOUND};
 use tidelog_state::command::{Command, MetaCommand, Proposer};
-use tidelog_state::groups::Opaque;
+use tidelog_state::groups::OpaqueBytes;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_state::versions::refuse_new;
@@ -198,7 +200,7 @@ async fn follow_hints(
     command: MetaCommand,
 ) -> ForwardOutcome {
     let question = Question::Propose(command).to_bytes();
-    // Members first, because guests know less about the cluster.
+    // Members first, because nodes that have not joined know less about the cluster.
     let mut reachable = transport.reachable();
     reachable.sort_by_key(|(_, member)| !member);
 
@@ -278,13 +280,13 @@ impl NodeHandle {
 }
 
 /// Answers the requests of other nodes.
-pub(in crate::runtime) struct Answers {
+pub(in crate::runtime) struct RequestHandler {
     /// Set once the node runs. Until then, all requests are refused.
     pub(in crate::runtime) node: Arc<OnceLock<WeakHandle>>,
 }
 
-impl AskSource for Answers {
-    fn ask(&self, peer: Asker, request: Bytes) -> LaterAnswer {
+impl AskSource for RequestHandler {
+    fn ask(&self, peer: Asker, request: Bytes) -> AnswerFuture {
         let node = self.node.get().and_then(WeakHandle::upgrade);
         Box::pin(async move {
             let node = node.ok_or(AskRefusal::NotRunning)?;
@@ -295,7 +297,7 @@ impl AskSource for Answers {
                 Question::Standing(confirms) => return Ok(standing(&node, confirms)),
                 Question::Predecessor => return Ok(or_empty(node.predecessor_of(peer.hello).await)),
                 Question::Content(groups) => {
-                    return Ok(Opaque(node.catalogue().content_of(&groups).into()).to_bytes());
+                    return Ok(OpaqueBytes(node.catalogue().content_of(&groups).into()).to_bytes());
                 }
                 Question::Keys => return Ok(node.keyring().report().to_bytes()),
                 Question::DamagedGroups => return Ok(node.damaged_groups().to_bytes()),
@@ -312,7 +314,7 @@ impl AskSource for Answers {
                         .await
                         .to_bytes());
                 }
-                // The catalogue of a guest may have another history.
+                // A node that is not a member may have a catalogue with another history.
                 Question::CatalogueIndex | Question::View(_) | Question::Relay(_) | Question::Broker(_)
                     if !peer.member =>
                 {

@@ -1,20 +1,26 @@
-//! Which nodes serve clients, and which lead, also beyond a dead link.
+//! Clients must be sent to nodes that work, even if this node cannot reach them. So each node learns from its
+//! peers which nodes serve clients, and which nodes lead.
 //!
-//! A lost connection proves little: the other node may be dead, the link may be dead, or this node
-//! may be cut off. So once a second a node asks each connected peer for its view:
-//! 1. The nodes that serve: the peer and its connected members, without those that are cut off
+//! A lost connection proves little: the other node may be dead, the link may be dead, or this node may be cut
+//! off. So once a second a node asks each connected peer for its view:
+//! 1. The nodes that serve: the peer and its connected members, without the nodes that cannot confirm that
+//!    their copy of the cluster's metadata (the catalogue) is current, and so are *cut off*
 //!    (`super::confirmation`).
-//! 2. The leaders of the groups for which the asking node knows none.
+//! 2. The leaders of the raft groups whose leader the asking node does not know.
 //! 3. The groups that the peer leads, with their terms, unless the asking node has a replica of every group.
-//! 4. The links of the peer that are not good (`super::link_quality`), and the groups with records that it cannot read.
+//! 4. The links of the peer that are not good (`super::link_quality`), and the groups with records that it
+//!    cannot read.
 //!
-//! A node is **absent** if neither this node nor a peer finds that it serves. It is **gone** if it
-//! was absent for [`GONE`], and this node has confirmed its catalogue after that. A node that is cut
-//! off confirms nothing, so it never takes the others for gone.
+//! A node is **absent** if neither this node nor a peer finds that it serves. It is **gone** if it was absent
+//! for [`GONE`], and this node has confirmed its catalogue after that. A node that is cut off confirms
+//! nothing, so it never concludes that the other nodes are gone.
 //!
-//! Views are hints for clients and for the choice of a leader. No decision about data uses them.
+//! Views are hints for clients and for the choice of a leader. They never decide whether an entry is
+//! committed. But if the operator has set a time for rebuilds, the replicas of a node that stays gone for
+//! that time are rebuilt on other nodes (`super::balancing`).
 //!
-//! Each round also measures the round trips that election timeouts follow, even while all groups hibernate.
+//! Each round also measures the round trips that election timeouts follow, even while all groups are idle and
+//! send no heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +28,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tidelog_consensus::core::{Delay, GroupStatus, Input, Role};
 use tidelog_messages::protocol::LinkReport;
-use tidelog_state::cluster::Want;
+use tidelog_state::cluster::WantedRole;
 use tidelog_wire::ids::{GroupId, NodeId, Term};
 
 use super::confirmation::Confirmation;
@@ -152,7 +158,7 @@ impl NodeHandle {
     fn grade(&self, node: NodeId, group: GroupId) -> Grade {
         let catalogue = self.catalogue();
         let replicas = catalogue.group(group).into_iter().flat_map(|placement| placement.wanted());
-        let voters = replicas.filter(|(_, replica)| replica.want == Want::Voter);
+        let voters = replicas.filter(|(_, replica)| replica.want == WantedRole::Voter);
         let voters: Vec<NodeId> = voters.map(|(_, replica)| replica.node).collect();
         self.shared.peer_views.grade(node, &voters)
     }

@@ -1,18 +1,18 @@
-//! Connects the raft thread with the transport: passes on outgoing and incoming messages.
+//! Connects the raft thread with the transport, and passes messages in both directions.
 //!
-//! Nothing here blocks. If a message cannot be sent, or if the raft thread's queue is full, the
-//! message is dropped. For raft that is the same as a loss in the network: it sends the message
-//! again.
+//! A slow peer must not delay the raft thread, so nothing here blocks. If a message cannot be sent, or if the
+//! raft thread's queue is full, the message is dropped. For raft that is the same as a loss in the network:
+//! raft sends the message again.
 //!
-//! Not here: raft's messages (`tidelog_consensus::core`), connections (`tidelog_consensus::transport`), requests of peers
-//! (`super::meta_requests`).
+//! Not here: raft's messages (`tidelog_consensus::core`), connections (`tidelog_consensus::transport`),
+//! requests of peers (`super::meta_requests`).
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use protobuf::{Message as _, ProtobufError};
 use raft::eraftpb::Message;
-use tidelog_consensus::core::{ENTRIES_MAX, ExportRequest, FetchSnapshot, Input, Lane};
+use tidelog_consensus::core::{ENTRIES_MAX, ExportRequest, Input, Lane, SnapshotFetch};
 use tidelog_consensus::transport::{Fullness, Identity, Network, PeerEvents, Pieces, TransportError};
 use tidelog_wire::ids::{GroupId, NodeId};
 
@@ -30,7 +30,7 @@ const SMALL_BYTES: usize = 256 << 10;
 const ENTRY_FIELD: u64 = 7;
 
 /// Passes messages from peers to the raft thread.
-pub(in crate::runtime) struct FromPeers {
+pub(in crate::runtime) struct PeerReceiver {
     pub(in crate::runtime) inbox: Arc<Inbox>,
     pub(in crate::runtime) metrics: Arc<NodeMetrics>,
     pub(in crate::runtime) recent_peers: Arc<RecentPeers>,
@@ -38,7 +38,7 @@ pub(in crate::runtime) struct FromPeers {
     pub(in crate::runtime) time: Arc<ClusterTime>,
 }
 
-impl PeerEvents for FromPeers {
+impl PeerEvents for PeerReceiver {
     fn up(&self, peer: &Identity) {
         self.recent_peers.came(peer.node);
         tracing::info!(node = %peer.node, boot_epoch = %peer.boot_epoch, "connected");
@@ -76,13 +76,13 @@ impl PeerEvents for FromPeers {
 }
 
 /// Sends messages for the raft thread.
-pub(in crate::runtime) struct ToPeers {
+pub(in crate::runtime) struct PeerSender {
     /// `None` for a node without peers.
     pub(in crate::runtime) transport: Option<Arc<dyn Network>>,
     pub(in crate::runtime) snapshots: Arc<SnapshotManager>,
 }
 
-impl Peers for ToPeers {
+impl Peers for PeerSender {
     fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) {
         if let Some(transport) = &self.transport
             && let Err(dropped) = transport.send(to, lane, group, message)
@@ -91,7 +91,7 @@ impl Peers for ToPeers {
         }
     }
 
-    fn fetch(&self, fetch: FetchSnapshot) {
+    fn fetch(&self, fetch: SnapshotFetch) {
         self.snapshots.begin_fetch(fetch);
     }
 

@@ -1,4 +1,5 @@
-//! Requests to other nodes that are not raft messages.
+//! Besides raft messages, nodes send each other requests: to forward a command, to ask for the time, or to
+//! fetch copies of entries, for example. This file defines these requests.
 //!
 //! Requests and answers have the encoding of [`tidelog_wire::fields`].
 //!
@@ -13,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_consensus::transport::TransportError;
 use tidelog_state::command::MetaCommand;
-use tidelog_state::groups::Opaque;
+use tidelog_state::groups::OpaqueBytes;
 use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::Field;
@@ -22,7 +23,6 @@ use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use super::member_state::{BrokerService, LISTED_MAX};
 use crate::entry_repair::copies::CopyRequest;
 use crate::keys::KeyReport;
-use crate::mutex::locked;
 use crate::runtime::handle::NodeHandle;
 
 /// Why this node refuses a request of another node. The other node gets the text.
@@ -68,7 +68,7 @@ encode_enum! {
         /// is a `ForwardOutcome`.
         7 = Relay(command: MetaCommand),
         /// Pass these bytes to your broker, and return its answer. The answer is empty if the broker has none.
-        8 = Broker(request: Opaque),
+        8 = Broker(request: OpaqueBytes),
         /// Is your data directory empty? The answer is a `Standing`, or empty if the node cannot say yet.
         9 = Standing(confirms: bool),
         /// What do you know about the time? The answer is a `TimeReport`.
@@ -107,7 +107,7 @@ impl NodeHandle {
     /// Lets `service` answer what other members send with [`NodeHandle::ask_broker`]. It must not hold a handle,
     /// because the node would never be dropped.
     pub fn serve_brokers(&self, service: Arc<BrokerService>) {
-        *locked(&self.shared.broker) = Some(service);
+        *self.shared.broker.lock() = Some(service);
     }
 
     /// Sends `request` to the broker of another member, and returns its answer: empty if that node has no broker
@@ -117,12 +117,12 @@ impl NodeHandle {
     /// As [`Network::ask`](tidelog_consensus::transport::Network::ask).
     pub async fn ask_broker(&self, peer: NodeId, request: Bytes) -> Result<Bytes, TransportError> {
         let transport = self.transport().ok_or(TransportError::UnknownNode { node: peer })?;
-        transport.ask(peer, Question::Broker(Opaque(request)).to_bytes()).await
+        transport.ask(peer, Question::Broker(OpaqueBytes(request)).to_bytes()).await
     }
 
     /// The answer to [`Question::Broker`].
     pub(super) async fn answer_broker(&self, request: Bytes) -> Bytes {
-        let service = locked(&self.shared.broker).clone();
+        let service = self.shared.broker.lock().clone();
         match service {
             Some(service) => service(request).await,
             None => Bytes::new(),

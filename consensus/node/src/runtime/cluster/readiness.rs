@@ -1,16 +1,17 @@
-//! Whether this node is ready: its replicas count, so another node may be stopped or replaced.
+//! An operator may stop or replace the next node only after this node is *ready*: its replicas have caught
+//! up, and count for the majorities of their raft groups. This module runs that check.
 //!
-//! 1. The node requests reports about its replicas from the leaders of its groups: one request to
-//!    each node, all at the same time.
-//! 2. It compares the reports with the catalogue, and with the entries that are durable and applied
-//!    on this node ([`replicas_ready`]).
+//! 1. The node requests reports about its replicas from the leaders of its groups: one request to each node,
+//!    all at the same time.
+//! 2. It compares the reports with the catalogue (the cluster's replicated metadata), and with the entries
+//!    that are durable and applied on this node ([`replicas_ready`]).
 //! 3. If replicas lack only the newest entries, it waits a moment until they have received them.
 //!
-//! A call never returns a result that is older than the call. Calls that arrive during a check
-//! share the next one. So the node runs only one check at a time, regardless of the number of
-//! callers.
+//! A call never returns a result that is older than the call. Calls that arrive during a check share the next
+//! check. So the node runs only one check at a time, regardless of the number of callers.
 //!
-//! A group needs a replica if it would refuse records without it.
+//! The leaders' reports also say whether a group *needs* a replica, that is, would refuse records without it.
+//! A stopping node logs these groups. A broken replica uses the same test before it asks for its replacement.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use super::confirmation::Confirmation;
 use super::member_state::Readiness;
 use super::question::Question;
-use crate::placement::{LeaderReport, Missing, ReplicaReadiness, replicas_ready, reports};
+use crate::placement::{LeaderReport, ReplicaReadiness, UnreadyReason, replicas_ready, reports};
 use crate::runtime::handle::NodeHandle;
 
 /// How long the node waits for the answer of another node.
@@ -106,7 +107,7 @@ impl NodeHandle {
         let compared = || replicas_ready(&self.catalogue(), self.identity(), &self.group_status(), reports);
         let lags = |replicas: &[ReplicaReadiness]| {
             let mut missing = replicas.iter().filter_map(|replica| replica.missing).peekable();
-            missing.peek().is_some() && missing.all(|missing| missing == Missing::Behind)
+            missing.peek().is_some() && missing.all(|missing| missing == UnreadyReason::Behind)
         };
         let received = async { while lags(&compared()) && statuses.changed().await.is_ok() {} };
         if self.shared.executor.timeout(CATCH_UP_MAX, received).await.is_err() {

@@ -1,9 +1,9 @@
 //! Prevents two machines from using one node id.
 //!
-//! A node whose data directory was lost returns with a new directory. It joins again by itself, and
-//! its old replicas are given up. A second machine with the certificate of a running node looks the
-//! same. So a new directory may take over a node id only after the old node has been disconnected
-//! for 5 s. This is longer than a restart takes.
+//! A node whose data directory was lost returns with a new directory. It joins again by itself if no raft
+//! group needs the old directory (`super::replacement`), and its old replicas are given up. A second machine
+//! with the certificate of a running node looks the same. So a new directory may take over a node id only
+//! after the old node has been disconnected for 5 s. This is longer than a restart takes.
 //!
 //! Each node judges by its own connections. After a start it has not seen any other node yet, so it
 //! also waits for 5 s.
@@ -11,13 +11,12 @@
 //! Not here: how a connection proves the id of a peer (`tidelog_consensus::transport`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::NodeId;
-
-use crate::mutex::locked;
 
 /// A node must be disconnected for this time before another directory may take over its id.
 const AWAY: Duration = Duration::from_secs(5);
@@ -36,17 +35,17 @@ impl RecentPeers {
     }
 
     pub(super) fn came(&self, node: NodeId) {
-        locked(&self.left).insert(node, None);
+        self.left.lock().insert(node, None);
     }
 
     pub(super) fn left(&self, node: NodeId) {
         let now = self.clock.now();
-        locked(&self.left).insert(node, Some(now));
+        self.left.lock().insert(node, Some(now));
     }
 
     /// Whether `node` may have lost its data directory: it has been disconnected for long enough.
     pub(super) fn may_be_lost(&self, node: NodeId) -> bool {
-        let left = locked(&self.left);
+        let left = self.left.lock();
         let away_since = left.get(&node).copied().unwrap_or(Some(self.begun));
         away_since.is_some_and(|since| self.clock.now().saturating_sub(since) >= AWAY)
     }
@@ -63,7 +62,7 @@ mod tests {
 
     impl Clock for HandClock {
         fn now(&self) -> Duration {
-            *self.0.lock().unwrap()
+            *self.0.lock()
         }
 
         fn wall(&self) -> TimestampMs {
@@ -75,7 +74,7 @@ mod tests {
     fn a_node_id_can_be_taken_over_only_after_a_disconnection_longer_than_a_restart() {
         let clock = Arc::new(HandClock(Mutex::new(Duration::from_secs(100))));
         let recent_peers = RecentPeers::new(Arc::<HandClock>::clone(&clock));
-        let advance = |time: Duration| *clock.0.lock().unwrap() += time;
+        let advance = |time: Duration| *clock.0.lock() += time;
         let almost = AWAY - Duration::from_millis(1);
         advance(almost);
         assert!(!recent_peers.may_be_lost(NodeId(1)), "this node has just started");

@@ -1,13 +1,16 @@
-//! Which nodes have started so recently that clients may not find them yet.
+//! A node should not get leaderships back while clients cannot find it. This module tracks which nodes have
+//! started that recently.
 //!
-//! A node in Kubernetes gets a new address at each start, and clients get the old one from caches of DNS for a while. If the
-//! node led in that time, their writes would wait. So it gets no leadership back until the delay has passed.
+//! A node in Kubernetes gets a new address at each start, and clients get the old address from DNS caches for
+//! a while. If the node led in that time, their writes would wait. So the node gets no leadership back until
+//! a configured delay has passed.
 //!
-//! A start counts from the moment at which the catalogue of this node shows it. The starts in the first catalogue count as
-//! old. Otherwise a restarted node that wins an election would keep its groups, although it is the one with the new address.
+//! A start counts from the moment at which the catalogue (the cluster's replicated metadata) of this node
+//! shows it. The starts in the first catalogue count as old. Otherwise a restarted node that wins an election
+//! would keep its raft groups, although it is the node with the new address.
 //!
-//! Not here: elections, and the transfers of a node that cannot lead. They choose any voter, because a leader with a new
-//! address is better than none.
+//! Not here: elections, and the transfers of a node that cannot lead. They choose any voter, because a leader
+//! with a new address is better than none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

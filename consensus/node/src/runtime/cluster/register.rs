@@ -1,21 +1,21 @@
-//! Keeps this node registered in the catalogue, and finds out when its directory needs a new
-//! incarnation.
+//! Clients and peers find a node through the catalogue (the cluster's replicated metadata), and an old copy
+//! of a data directory must not vote. This task registers each start of the node in the catalogue, and finds
+//! out when the directory needs a new *incarnation*. That is the random id of a data directory. With a new
+//! incarnation, the node gives up its old replicas and joins again.
 //!
-//! 1. A task sends requests to the leader of the meta group until nothing is left to request.
-//!    `super::registration_step` decides what the next request is, and what follows from the
-//!    answer.
-//! 2. A node that joins gets the id of its replica of the meta group, and starts that replica
-//!    blank. The replica receives the catalogue, which lists all other replicas of the node
-//!    (`super::membership`).
-//! 3. If an answer shows that the directory needs a **new incarnation**, the task ends and reports
-//!    this. The owner of the node then starts it again with
-//!    [`Start::Rejoin`]. This never happens by itself for a
-//!    directory that the cluster has retired: an operator must decide it. A directory that has lost its
-//!    raft log waits until each of its groups has a majority without it.
+//! 1. A task sends requests to the leader of the meta group (the raft group that replicates the catalogue)
+//!    until nothing is left to request. `super::registration_step` decides what the next request is, and what
+//!    follows from the answer.
+//! 2. A node that joins gets the id of its replica of the meta group, and starts that replica empty. The
+//!    replica receives the catalogue, which lists all other replicas of the node (`super::membership`).
+//! 3. If an answer shows that the directory needs a **new incarnation**, the task ends and reports this. The
+//!    program that runs the node then starts the node again with [`Start::Rejoin`]. This never happens by
+//!    itself for a directory that the cluster has retired (removed or replaced): an operator must decide it.
+//!    A directory that has lost its raft log waits until each of its raft groups has a majority without it.
 //!
-//! An empty node that follows the founding rule first asks whether there is a cluster
-//! (`super::founding_rounds`). No join gives up a directory that a group needs, unless an operator has asked for
-//! it (`super::replacement`). The task ends if this directory is retired (`super::retirement`).
+//! An empty node that may found a new cluster first asks whether there is a cluster
+//! (`super::founding_rounds`). No join gives up a directory that a group needs, unless an operator has asked
+//! for it (`super::replacement`). The task ends if this directory is retired (`super::retirement`).
 //!
 //! Not here: the effect of a registration on the catalogue (`tidelog_state::cluster`).
 
@@ -28,11 +28,11 @@ use tidelog_state::outcome::{Outcome, Refusal};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tokio::sync::Mutex;
 
-use super::founding_rounds::{self, Next};
+use super::founding_rounds::{self, FoundingOutcome};
 use super::meta_requests::{ForwardOutcome, ask_leader};
 use super::registration_step::{NextAction, NotRegistered, RegistrationStep};
-use crate::runtime::config::{GivenUp, Reformat, Start};
-use crate::runtime::founding::Waiting;
+use crate::runtime::config::{DiscardedState, Reformat, Start};
+use crate::runtime::founding::FoundingDelay;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;
 
@@ -140,21 +140,21 @@ impl Registration {
     /// Makes one attempt. The error says why the node is not registered yet.
     async fn attempt(&self, step: RegistrationStep) -> Result<(), NotRegistered> {
         match founding_rounds::advance(&self.node, &self.replicas).await? {
-            Next::Begun => Ok(()),
-            Next::Register => self.request(step, Next::Register).await,
-            next @ Next::Join { member, .. } => {
+            FoundingOutcome::Begun => Ok(()),
+            FoundingOutcome::Register => self.request(step, FoundingOutcome::Register).await,
+            next @ FoundingOutcome::Join { member, .. } => {
                 let not_admitted =
-                    |why: NotRegistered| Waiting::NotAdmitted { member, reason: why.to_string() };
+                    |why: NotRegistered| FoundingDelay::NotAdmitted { member, reason: why.to_string() };
                 Ok(self.request(step, next).await.map_err(not_admitted)?)
             }
         }
     }
 
     /// Sends the request of `step` to the leader of the meta group, and acts on the answer.
-    async fn request(&self, step: RegistrationStep, next: Next) -> Result<(), NotRegistered> {
+    async fn request(&self, step: RegistrationStep, next: FoundingOutcome) -> Result<(), NotRegistered> {
         let command = step.command(&self.record, &self.node.catalogue());
         let asked = self.send(command).await;
-        if let Next::Join { round, .. } = next {
+        if let FoundingOutcome::Join { round, .. } = next {
             let is_taken = matches!(asked, Ok(ForwardOutcome::Refused { .. }));
             founding_rounds::count_refusal(&self.node, &self.replicas, round, is_taken).await?;
         }
@@ -176,7 +176,7 @@ impl Registration {
                 if still_counts {
                     self.check_majorities().await?;
                 }
-                self.node.demand(Reformat { given_up: GivenUp::Promises, why });
+                self.node.demand(Reformat { given_up: DiscardedState::Promises, why });
                 Ok(())
             }
             NextAction::NotYet(reason) => Err(reason),
@@ -210,7 +210,7 @@ impl Registration {
     }
 
     /// Starts this node's replica of the meta group, unless it or a newer one is here.
-    async fn begin_meta(&self, replica: ReplicaId, next: Next) -> Result<(), NotRegistered> {
+    async fn begin_meta(&self, replica: ReplicaId, next: FoundingOutcome) -> Result<(), NotRegistered> {
         // A replica that is being restarted has no status.
         let replicas = self.replicas.lock().await;
         founding_rounds::join(&self.node, &replicas, next).await?;

@@ -1,20 +1,22 @@
-//! Decides what a node requests from the leader of the meta group for itself, and what it does
-//! after the answer.
+//! A starting node may be a known member, a new node, or a node that has lost data. These rules decide what
+//! the node requests from the leader of the meta group (the raft group that replicates the cluster's
+//! metadata), and what it does after the answer.
 //!
-//! These are pure rules, which the registration task (`super::register`) and the simulator use. The
-//! first condition that is true decides:
-//! 1. The directory has lost replicas. The node sends its registration only to find out whether a
-//!    majority of the meta group runs. Any answer proves that. None of this node's replicas runs
-//!    (`crate::runtime::start`), so that majority does not need its votes. Then the directory gets
-//!    a new incarnation, once its data groups have such a majority too (`super::register`).
-//! 2. This node's replica of the meta group has lost votes or entries. The node requests a new one,
-//!    because without it the node would not learn from the catalogue which replicas it has.
-//! 3. The catalogue does not list this start of the node. The node registers. If the catalogue does
-//!    not expect this directory, the node joins.
+//! These are pure rules, which the registration task (`super::register`) and the simulator use. The first
+//! condition that is true decides:
+//! 1. The directory has lost replicas. The node sends its registration only to find out whether a majority of
+//!    the meta group runs. Any answer proves that. None of this node's replicas runs
+//!    (`crate::runtime::start`), so that majority does not need its votes. Then the directory gets a new
+//!    *incarnation* (a new random id, with which the node joins as if it were empty), once its data groups
+//!    have such a majority too (`super::register`).
+//! 2. This node's replica of the meta group has lost votes or entries. The node requests a new replica,
+//!    because without that replica the node would not learn from the catalogue which replicas it has.
+//! 3. The catalogue does not list this start of the node. The node registers. If the catalogue does not
+//!    expect this directory, the node joins.
 //!
-//! An answer may also show that the cluster knows a later start, another process of the same start,
-//! or another directory of this node. Then this directory is an old copy or was wiped, and lacks
-//! votes and entries that the node has acknowledged since. So it needs a new incarnation.
+//! An answer may also show that the cluster knows a later start, another process of the same start, or
+//! another directory of this node. Then this directory is an old copy or was wiped, and lacks votes and
+//! entries that the node has acknowledged since. So it needs a new incarnation.
 
 use tidelog_consensus::core::{GroupStatus, HaltReason};
 use tidelog_state::cluster::{NodeRecord, UNBOUND};
@@ -25,7 +27,7 @@ use tidelog_wire::codes::{Coded, ErrorText};
 use tidelog_wire::ids::{GroupId, ReplicaId};
 
 use super::meta_requests::ForwardOutcome;
-use crate::runtime::founding::Waiting;
+use crate::runtime::founding::FoundingDelay;
 
 /// A request of the node to the leader of the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,14 +94,14 @@ pub(crate) enum NotRegistered {
     NotReplaced { replica: ReplicaId, answer: String },
     /// The node has lost its raft log, and a group has no majority without it.
     #[error(
-        "E1160 this node has lost its raft log, and group {group} has no majority without it, so the node keeps \
+        "E1160 this node has lost its raft log, and raft group {group} has no majority without it, so the node keeps \
          its data: start the other voters of the group; if there are none, or if they have lost data too, stop \
          this node and run `tidelog cluster recover`"
     )]
     NoMajority { group: GroupId },
     /// The directory is empty, and the founding rule has not given it a replica yet.
     #[error(transparent)]
-    Empty(#[from] Waiting),
+    Empty(#[from] FoundingDelay),
     /// The new replica of the meta group did not start.
     #[error("E1133 replica {replica} of the meta group did not start: {reason}")]
     NotStarted { replica: ReplicaId, reason: String },

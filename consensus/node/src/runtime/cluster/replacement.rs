@@ -1,17 +1,21 @@
-//! Decides whether a new data directory may replace the old one of its node without an operator.
+//! Decides whether a new data directory may replace the old directory of its node without an operator.
 //!
-//! A machine that boots without its volume looks like one with a new disk. Its join would retire the old
-//! directory for good, although that may have the only copy of acknowledged records. So before each join:
-//! 1. The node asks a member for the replicas of the old directory. The member first confirms its catalogue.
-//! 2. It asks the leader of each of these groups for a majority without that replica, as a halted replica
-//!    does (`super::readiness`).
-//! 3. It asks these leaders for records that they cannot read.
-//! 4. If a group has no such majority, or such records, the node waits, and names the content of that group.
+//! A machine that boots without its volume looks like a machine with a new disk. Its join would retire the
+//! old directory, that is, exclude it from the cluster for good, although the old directory may have the only
+//! copy of acknowledged records. So before each join:
+//! 1. The node asks a member for the replicas of the old directory. The member first confirms that its
+//!    catalogue (the cluster's replicated metadata) is current.
+//! 2. For each replica, the node asks the leader of the raft group to confirm a majority without that
+//!    replica, as a broken replica does before its replacement (`super::readiness`).
+//! 3. The node asks these leaders whether they have records that they cannot read.
+//! 4. If a group has no such majority, or has such records, the node waits, and its error says what that
+//!    group stores. Unreadable records are no reason to wait if the joining directory has any bytes under
+//!    `logs/`. Such a directory has kept its segments, and can repair other replicas only after its join.
 //!
 //! Why this is safe: only replicas that run confirm a leader. A voter that is down or empty does not count,
 //! whatever the catalogue says. So two empty nodes cannot rely on each other, in any order. A leader has all
-//! committed records, so one without damage proves an intact copy. A damaged one repairs itself if another replica has
-//! one, and that ends the wait.
+//! committed records, so a leader without damage proves that an intact copy exists. A damaged leader repairs
+//! itself if another replica has an intact copy, and that ends the wait.
 //!
 //! A start with [`Start::Join`](crate::runtime::Start::Join) skips all this: an operator has decided.
 //!
@@ -23,7 +27,7 @@ use std::time::Duration;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::seeded;
 use tidelog_engine::storage::bytes_below;
-use tidelog_state::groups::Opaque;
+use tidelog_state::groups::OpaqueBytes;
 use tidelog_state::machine::{Catalogue, LogReaders};
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
@@ -88,8 +92,8 @@ impl NodeHandle {
             return if known.is_current { Ok(()) } else { Err(NotRegistered::NoLeader) };
         }
 
-        let content: Option<Opaque> = self.ask(member, Question::Content(needed), ANSWER_MAX).await;
-        let Opaque(content) = content.ok_or(NotRegistered::Unchecked)?;
+        let content: Option<OpaqueBytes> = self.ask(member, Question::Content(needed), ANSWER_MAX).await;
+        let OpaqueBytes(content) = content.ok_or(NotRegistered::Unchecked)?;
         Err(NotRegistered::VolumeMissing { content: String::from_utf8_lossy(&content).into_owned() })
     }
 

@@ -1,16 +1,21 @@
-//! A data directory that the cluster has retired takes part in nothing, and keeps its files.
+//! Stops a data directory that the cluster has retired, that is, removed or replaced. Such a directory takes
+//! part in nothing, and keeps its files.
 //!
-//! Its own catalogue does not show the retirement. So two retired replicas of three would elect a leader, and
-//! acknowledge records that no member gets.
-//! 1. The node learns of it from the answer to its registration, or from the catalogue of any peer. An applied
-//!    entry is committed and a retirement is final, so one peer is proof enough.
-//! 2. It refuses all proposals and linearizable reads at once, and halts its replicas.
-//! 3. It creates the empty file `DATA/retired-<incarnation>`. A start that finds it runs no replica, also if no
-//!    member is reachable. A new incarnation ignores it, and unsafe recovery of the meta group removes it.
+//! The directory's own catalogue (the cluster's replicated metadata) does not show the retirement. So two
+//! retired replicas of three would elect a leader, and acknowledge records that no member gets. To prevent
+//! that:
+//! 1. The node learns of the retirement from the answer to its registration, or from the catalogue of any
+//!    peer. An applied entry is committed and a retirement is final, so one peer is proof enough.
+//! 2. The node refuses all proposals and linearizable reads at once, and halts its replicas, so they no
+//!    longer vote or acknowledge.
+//! 3. The node creates the empty file `DATA/retired-<incarnation>`. A start that finds the file runs no
+//!    replica, even if no member is reachable. The incarnation is the random id of the directory. A new
+//!    incarnation ignores the file, and unsafe recovery of the meta group (the raft group that replicates the
+//!    catalogue) removes it.
 //!
 //! A node that has just started cannot know yet. So its data groups take no request before it is registered
-//! (`crate::runtime::handle`). That does not help if retired directories are a majority of their old meta group, and
-//! reach no member: they register each other.
+//! (`crate::runtime::handle`). That does not help if retired directories are a majority of their old meta
+//! group, and reach no member: they register each other.
 //!
 //! Not here: when a directory is retired (`super::replacement`, `tidelog_state::cluster`).
 
@@ -43,8 +48,8 @@ pub(in crate::runtime) fn is_noted(engine: &Engine) -> Result<bool, FoundingErro
 }
 
 impl NodeHandle {
-    /// Whether a peer knows that this directory is retired. Such a peer gives this node no view, so the nodes of
-    /// a healthy cluster do not ask.
+    /// Whether a peer knows that this directory is retired. Such a peer does not answer the regular question
+    /// for its view (`super::peer_views`). So this node asks only if a view is missing.
     pub(super) async fn hears_of_retirement(&self) -> bool {
         let has_view = |peer| self.shared.peer_views.serves(peer).is_some();
         if self.is_empty() || self.connected_peers().into_iter().all(has_view) {

@@ -1,6 +1,7 @@
-//! Tells all other code what time it is, and keeps that knowledge current: asks the other nodes, and saves the memory.
+//! A node can judge its own clock only by the clocks of the other nodes. This module asks them regularly,
+//! saves the result, and gives the time of the cluster to all other code.
 //!
-//! Not here: whose clock counts, and why that is safe (`super::cluster_time`).
+//! Not here: which clocks the node believes, and why that is safe (`super::cluster_time`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_messages::protocol::EventKind;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
 
-use super::cluster_time::memory::Memory;
+use super::cluster_time::memory::TimeMemory;
 use super::cluster_time::rule::{OtherTime, Reading, Round, TimeDoubt, TimeReport};
 use super::question::Question;
 use crate::runtime::executor::watchdog::failures::note_attempt;
@@ -70,7 +71,12 @@ impl NodeHandle {
     #[must_use]
     pub fn expired_before(&self, age_ms: u64) -> Option<TimestampMs> {
         let (state, now) = self.shared.time.lock();
-        state.for_removing(age_ms, now)
+        let before = state.for_removing(age_ms, now);
+        debug_assert!(
+            before.is_none() || state.doubt(now).is_none(),
+            "removal by age pauses while the time is in doubt"
+        );
+        before
     }
 
     /// Why removal by age pauses, unless the node has only just started.
@@ -138,7 +144,7 @@ impl NodeHandle {
     }
 
     /// Saves the memory, for ever. It is a task of its own, so that a disk that hangs does not stop the questions.
-    pub(in crate::runtime) async fn remember_time(self, mut saved: Memory) {
+    pub(in crate::runtime) async fn remember_time(self, mut saved: TimeMemory) {
         let clock = self.clock();
         let mut save_at = clock.now().saturating_add(SAVE_PAUSE.0);
         loop {
@@ -157,7 +163,7 @@ impl NodeHandle {
 
                 if let Some(error) = failure {
                     tracing::debug!(%error, "cannot save the time of the cluster; trying again");
-                    saved = Memory::default();
+                    saved = TimeMemory::default();
                     save_at = Duration::ZERO;
                     self.executor().sleep(SAVE_PAUSE.0).await;
                 }

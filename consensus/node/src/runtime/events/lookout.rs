@@ -1,12 +1,16 @@
-//! Notes the events that only a comparison with an earlier state shows.
+//! Some events, such as a member that has disappeared, show only in a comparison with an earlier state. This
+//! task makes these comparisons, and notes the events.
 //!
-//! - **Leaders.** A node notes the groups that it has begun to lead. It waits until no more are added, so a failover
-//!   of hundreds of groups is one event for each new leader.
-//! - **Members.** Every node tracks which members are gone, and only the leader of the meta group notes a change. So
-//!   the next leader neither repeats it nor misses the return.
-//! - **Transfers.** Repairs and copies that have ended (`crate::runtime::snapshots`).
+//! - **Leaders.** A node notes the raft groups that it has begun to lead. It waits until no more are added,
+//!   so a failover of hundreds of groups is one event for each new leader.
+//! - **Members.** Every node tracks which members are gone, and only the leader of the meta group (the raft
+//!   group that replicates the cluster's metadata) notes a change. So the next leader neither repeats the
+//!   event nor misses the return.
+//! - **Transfers.** A node notes each repair of segments and each copy of a raft group that it has finished
+//!   receiving (`crate::runtime::snapshots`).
 //!
-//! The task looks twice a second. Statuses change with every append, so watching them would cost more.
+//! The task compares twice a second. The statuses of replicas change with every append, so watching them
+//! would cost more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +20,7 @@ use tidelog_state::cluster::events::{Note, Topic, listed};
 use tidelog_wire::ids::{GroupId, NodeId, Term, TimestampMs};
 
 use crate::runtime::handle::NodeHandle;
-use crate::runtime::snapshots::transfers::Finished;
+use crate::runtime::snapshots::transfers::FinishedTransfer;
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -30,12 +34,12 @@ pub(in crate::runtime) struct Lookout {
     node: NodeHandle,
     /// The last leader that this node has seen in each of its groups.
     leaders: BTreeMap<GroupId, (NodeId, Term)>,
-    elected: Option<Elected>,
+    elected: Option<NewLeaderships>,
     missing: BTreeSet<NodeId>,
 }
 
 /// Leaderships of this node that have no event yet.
-struct Elected {
+struct NewLeaderships {
     since: TimestampMs,
     looks: u32,
     groups: BTreeSet<GroupId>,
@@ -69,18 +73,20 @@ impl Lookout {
                 let since = self.node.append_time();
                 let groups = BTreeSet::new();
                 let after = BTreeSet::new();
-                let elected = self.elected.get_or_insert(Elected { since, looks: 0, groups, after });
+                let elected = self.elected.get_or_insert(NewLeaderships { since, looks: 0, groups, after });
                 elected.groups.insert(status.group);
                 elected.after.extend(before.map(|(node, _)| node).filter(|node| *node != here));
                 has_grown = true;
             }
         }
 
-        let is_complete = |elected: &mut Elected| {
+        let is_complete = |elected: &mut NewLeaderships| {
             elected.looks += 1;
             !has_grown || elected.looks >= LOOKS_MAX
         };
-        let Some(Elected { since, groups, after, .. }) = self.elected.take_if(is_complete) else { return };
+        let Some(NewLeaderships { since, groups, after, .. }) = self.elected.take_if(is_complete) else {
+            return;
+        };
         let after = if after.is_empty() { String::new() } else { format!(", after {}", nodes(&after)) };
         let text = format!("node {here} leads {}{after}", raft_groups(&groups));
         self.node.shared.outbox.push(Note::new(
@@ -119,7 +125,7 @@ impl Lookout {
         let mut senders = BTreeSet::new();
         let mut all_bytes = 0_u64;
 
-        for Finished { group, repaired, sources, bytes } in
+        for FinishedTransfer { group, repaired, sources, bytes } in
             self.node.shared.snapshots.transfers.take_finished()
         {
             let Some(ranges) = repaired else {

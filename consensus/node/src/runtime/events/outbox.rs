@@ -1,8 +1,11 @@
-//! The notes of this node that the meta group has not recorded yet.
+//! Code that notes an event must not wait for the meta group (the raft group that replicates the cluster's
+//! metadata). So the notes of this node wait in a bounded queue, the outbox, until the meta group has
+//! recorded them.
 //!
-//! Notes leave only at the front, so each keeps its number. A full outbox refuses new events and counts them.
-//! The record of a change that a client waits for has more space. Losses and failed drills have the most, because they are state
-//! and not only history.
+//! Notes leave only at the front, so each note keeps its number, by which the meta group recognizes a
+//! repeated note. A full outbox refuses new events and counts them. The note of a change that a client waits
+//! for has a higher limit. Notes about lost records and about restore drills (tests of the archive) have the
+//! highest limit, because the health report depends on them.
 
 use std::collections::VecDeque;
 
@@ -14,18 +17,18 @@ use tokio::sync::watch;
 
 /// An event is dropped if so many notes wait.
 const EVENTS_MAX: usize = 1024;
-/// The same for the record of a change.
+/// The record of a change is refused if so many notes wait.
 const RECORDS_MAX: usize = WAITING_CHANGES_MAX;
-/// The same for every other note.
+/// Every other note is dropped if so many notes wait.
 const NOTES_MAX: usize = RECORDS_MAX + EVENTS_MAX;
 /// A batch has at most so many bytes, unless it has only one note.
 const BATCH_BYTES: usize = 1536;
 
 #[derive(Debug, Default)]
-pub(in crate::runtime) struct Outbox(watch::Sender<Waiting>);
+pub(in crate::runtime) struct Outbox(watch::Sender<PendingNotes>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingNotes {
     /// The number of the oldest note.
     first: u64,
     notes: VecDeque<Note>,

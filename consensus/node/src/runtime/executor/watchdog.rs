@@ -1,7 +1,8 @@
-//! The watchdog: finds the threads and background tasks of a node that make no progress.
+//! The watchdog. A thread or background task that hangs causes no error, so nobody would notice it. The
+//! watchdog finds the threads and tasks of a node that make no progress.
 //!
-//! Each one has a deadline for its next sign of progress. The node's [executor](tasks) and [storage](files) give these
-//! signs, so a task only has to report its failures.
+//! Each thread and task has a deadline for its next sign of progress. The node's [executor](tasks) and
+//! [storage](files) give these signs, so a task only has to report its failures.
 //!
 //! | state | next sign | within |
 //! |---|---|---|
@@ -11,12 +12,14 @@
 //! | a task that runs | a file operation, or the task yields | 10 min |
 //! | a [regular](Pace::Regular) task that waits | it wakes, or work that it has started gives a sign | 10 min after its sleeps |
 //! | a step that [fails](failures) and is repeated | a success | 2 min |
-//! | a task that has panicked | none | |
+//! | a task that has panicked | none: it is reported at once | |
 //!
-//! No limit applies to a whole pass. So a checkpoint or a compaction may take hours, as long as it advances. The watchdog
-//! has no task of its own that could hang: its caller compares the deadlines with the monotonic clock.
+//! No limit applies to a whole pass. So a checkpoint or a compaction may take hours, as long as it advances.
+//! The watchdog has no task of its own that could hang: its caller compares the deadlines with the monotonic
+//! clock.
 //!
-//! Not here: the node that is cut off because it applies nothing (`crate::runtime::cluster::confirmation`).
+//! Not here: the node that stops serving clients because it applies nothing
+//! (`crate::runtime::cluster::confirmation`).
 
 pub(in crate::runtime) mod failures;
 mod files;
@@ -26,13 +29,12 @@ mod tests;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_engine::directory::Clock;
 use tidelog_wire::codes::Coded;
-
-use crate::mutex::locked;
 
 /// Time limit of one file operation. Linux gives a request to a disk the same time.
 const DISK_MAX: Duration = Duration::from_secs(30);
@@ -41,7 +43,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(600);
 
 thread_local! {
     /// What runs on this thread now.
-    static CURRENT: RefCell<Option<Arc<Watched>>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Arc<WatchedTask>>> = const { RefCell::new(None) };
 }
 
 /// Whether a task may wait without a limit.
@@ -104,7 +106,7 @@ enum Kind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum TaskState {
     Runs,
     Waits,
     InFile(&'static str),
@@ -114,7 +116,7 @@ enum State {
 struct Progress {
     name: &'static str,
     kind: Kind,
-    state: State,
+    state: TaskState,
     last_sign: Duration,
     sleeps_until: Duration,
 }
@@ -123,17 +125,17 @@ impl Progress {
     fn stall(&self, now: Duration) -> Option<StallCause> {
         let due = self.last_sign.max(self.sleeps_until);
         let (since, limit) = match (self.state, self.kind) {
-            (State::InFile(_), _) | (State::Runs, Kind::Thread) => (self.last_sign, DISK_MAX),
-            (State::Runs, Kind::Task(_) | Kind::Work) => (self.last_sign, SILENCE_MAX),
-            (State::Waits, Kind::Thread) => (due, DISK_MAX),
-            (State::Waits, Kind::Task(Pace::Regular)) => (due, SILENCE_MAX),
-            (State::Waits, Kind::Task(Pace::OnDemand) | Kind::Work) => return None,
+            (TaskState::InFile(_), _) | (TaskState::Runs, Kind::Thread) => (self.last_sign, DISK_MAX),
+            (TaskState::Runs, Kind::Task(_) | Kind::Work) => (self.last_sign, SILENCE_MAX),
+            (TaskState::Waits, Kind::Thread) => (due, DISK_MAX),
+            (TaskState::Waits, Kind::Task(Pace::Regular)) => (due, SILENCE_MAX),
+            (TaskState::Waits, Kind::Task(Pace::OnDemand) | Kind::Work) => return None,
         };
 
         let time = now.saturating_sub(since);
         (time >= limit).then_some(match self.state {
-            State::InFile(action) => StallCause::Disk(time, action),
-            State::Runs | State::Waits => StallCause::Silent(time),
+            TaskState::InFile(action) => StallCause::Disk(time, action),
+            TaskState::Runs | TaskState::Waits => StallCause::Silent(time),
         })
     }
 }
@@ -147,8 +149,8 @@ impl Watchdog {
     #[must_use]
     pub fn stalls(&self) -> Vec<Stall> {
         let now = self.clock.now();
-        let known = locked(&self.known);
-        let running = known.running.values().map(|progress| *locked(progress));
+        let known = self.known.lock();
+        let running = known.running.values().map(|progress| *progress.lock());
         let late = running.filter_map(|progress| Some((progress.name, progress.stall(now)?)));
         let mut worst: BTreeMap<&'static str, StallCause> = BTreeMap::new();
         let panicked = known.panicked.iter().map(|task| (*task, StallCause::Panicked));
@@ -166,21 +168,21 @@ impl Watchdog {
         name: &'static str,
         kind: Kind,
         owner: Option<Arc<Mutex<Progress>>>,
-    ) -> Arc<Watched> {
+    ) -> Arc<WatchedTask> {
         let last_sign = self.clock.now();
         let sleeps_until = Duration::ZERO;
         let progress =
-            Arc::new(Mutex::new(Progress { name, kind, state: State::Waits, last_sign, sleeps_until }));
-        let mut known = locked(&self.known);
+            Arc::new(Mutex::new(Progress { name, kind, state: TaskState::Waits, last_sign, sleeps_until }));
+        let mut known = self.known.lock();
         known.last_number += 1;
         let number = known.last_number;
         known.running.insert(number, Arc::clone(&progress));
-        Arc::new(Watched { watchdog: Arc::clone(self), number, progress, owner })
+        Arc::new(WatchedTask { watchdog: Arc::clone(self), number, progress, owner })
     }
 }
 
 /// One thread or task. The watchdog forgets it when this is dropped.
-struct Watched {
+struct WatchedTask {
     watchdog: Arc<Watchdog>,
     number: u64,
     progress: Arc<Mutex<Progress>>,
@@ -188,59 +190,61 @@ struct Watched {
     owner: Option<Arc<Mutex<Progress>>>,
 }
 
-impl Watched {
+impl WatchedTask {
     fn current() -> Option<Arc<Self>> {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    fn sign(&self, state: State) {
+    fn sign(&self, state: TaskState) {
         let now = self.watchdog.clock.now();
-        let mut own = locked(&self.progress);
+        let mut own = self.progress.lock();
         own.state = state;
         own.last_sign = now;
         let owner = self.owner.as_deref().filter(|_| own.kind == Kind::Work);
         drop(own);
-        if let Some(mut owner) = owner.map(locked).filter(|owner| owner.state == State::Waits) {
+        if let Some(mut owner) =
+            owner.map(|owner| owner.lock()).filter(|owner| owner.state == TaskState::Waits)
+        {
             owner.last_sign = now;
         }
     }
 
     /// Runs one step or poll. The file operations of this thread count for it meanwhile.
     fn run<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
-        self.sign(State::Runs);
-        let _entered = Entered { watched: self, before: CURRENT.replace(Some(Arc::clone(self))) };
+        self.sign(TaskState::Runs);
+        let _entered = CurrentTaskGuard { watched: self, before: CURRENT.replace(Some(Arc::clone(self))) };
         let result = work();
-        self.sign(State::Waits);
+        self.sign(TaskState::Waits);
         result
     }
 }
 
-impl Drop for Watched {
+impl Drop for WatchedTask {
     fn drop(&mut self) {
-        locked(&self.watchdog.known).running.remove(&self.number);
+        self.watchdog.known.lock().running.remove(&self.number);
     }
 }
 
 /// Restores [`CURRENT`], also after a panic.
-struct Entered<'a> {
-    watched: &'a Watched,
-    before: Option<Arc<Watched>>,
+struct CurrentTaskGuard<'a> {
+    watched: &'a WatchedTask,
+    before: Option<Arc<WatchedTask>>,
 }
 
-impl Drop for Entered<'_> {
+impl Drop for CurrentTaskGuard<'_> {
     fn drop(&mut self) {
         CURRENT.set(self.before.take());
         if std::thread::panicking() {
-            let Progress { name, kind, .. } = *locked(&self.watched.progress);
-            locked(&self.watched.watchdog.known).panicked.extend((kind != Kind::Work).then_some(name));
+            let Progress { name, kind, .. } = *self.watched.progress.lock();
+            self.watched.watchdog.known.lock().panicked.extend((kind != Kind::Work).then_some(name));
         }
     }
 }
 
 /// Gives the calling task its own name and pace. Otherwise it counts as work of the task that has started it.
 pub(crate) fn name_task(name: &'static str, pace: Pace) {
-    if let Some(current) = Watched::current() {
-        let mut progress = locked(&current.progress);
+    if let Some(current) = WatchedTask::current() {
+        let mut progress = current.progress.lock();
         progress.name = name;
         progress.kind = Kind::Task(pace);
     }
@@ -249,8 +253,8 @@ pub(crate) fn name_task(name: &'static str, pace: Pace) {
 /// Waits without a time limit for something that another watched task holds. If that one hangs, it is the stall.
 pub(in crate::runtime) async fn behind_other_task<T>(waiting: impl Future<Output = T>) -> T {
     let sleep_until = |time: Duration| {
-        if let Some(current) = Watched::current() {
-            locked(&current.progress).sleeps_until = time;
+        if let Some(current) = WatchedTask::current() {
+            current.progress.lock().sleeps_until = time;
         }
     };
     sleep_until(Duration::MAX);
@@ -261,7 +265,7 @@ pub(in crate::runtime) async fn behind_other_task<T>(waiting: impl Future<Output
 
 /// A sign of progress, for long work that does not use the node's storage.
 pub(crate) fn note_progress() {
-    if let Some(current) = Watched::current() {
-        current.sign(State::Runs);
+    if let Some(current) = WatchedTask::current() {
+        current.sign(TaskState::Runs);
     }
 }

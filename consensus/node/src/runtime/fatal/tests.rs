@@ -45,7 +45,7 @@ async fn check_panic(thread: &'static str) {
     config.clock = Arc::<PanickingClock>::clone(&trap);
 
     // The end of one thread may end others, which are reported too.
-    config.fatal = Fatal::new(move |message| told.send_modify(|all| all.push(message.to_owned())));
+    config.fatal = FatalHook::new(move |message| told.send_modify(|all| all.push(message.to_owned())));
     let again = config.clone();
     let node = Node::start(config).await.unwrap();
     serves(&node).await;
@@ -99,7 +99,7 @@ async fn a_node_whose_hook_has_returned_acknowledges_nothing() {
     let (told, mut heard) = watch::channel(false);
     let mut config = config(&dir);
     config.clock = Arc::<PanickingClock>::clone(&trap);
-    config.fatal = Fatal::new(move |_| told.send_modify(|has_heard| *has_heard = true));
+    config.fatal = FatalHook::new(move |_| told.send_modify(|has_heard| *has_heard = true));
 
     let node = Node::start(config).await.unwrap();
     serves(&node).await;

@@ -1,12 +1,15 @@
-//! The file `DATA/founding`: how far this directory has come in the founding of its cluster.
+//! A node may crash while it founds its cluster, and must not begin twice. So the file `DATA/founding`
+//! records how far this directory has come.
 //!
 //! 1. `Empty` is durable before the node answers anybody.
 //! 2. `Chosen` is durable before the raft log names the first replica, and before another node sees the
-//!    genesis. A start that finds it repeats the rest.
+//!    *genesis*, which is the first metadata of the cluster. A start that finds `Chosen` repeats the
+//!    remaining steps.
 //! 3. `Begun` is durable before that replica runs. So a replica that has voted never begins again.
 //!
-//! A node that joins removes the file before its first replica runs. A damaged file, or that of another
-//! incarnation, counts as missing. That is safe: a directory without replicas then gets a new incarnation.
+//! A node that joins removes the file before its first replica runs. A damaged file, or the file of another
+//! *incarnation* (the random id that a directory gets when it is formatted), counts as missing. That is safe:
+//! a directory without replicas then gets a new incarnation.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -28,7 +31,7 @@ const FORMAT: u16 = 1;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 encode_enum! {
-    /// The steps above.
+    /// How far a data directory has come in the founding of its cluster.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub(in crate::runtime) enum Stage {
         /// The directory has never had a replica.

@@ -1,13 +1,18 @@
-//! The founding rule: what an empty node does after one round of answers. The first row that fits decides.
+//! The founding rule. An empty node may found a cluster only if no cluster can exist yet, so every configured
+//! host must have answered that it is empty.
 //!
-//! | answers | verdict |
+//! The table says what an empty node does after one round of answers. The first row that fits decides. The
+//! *genesis* is the first catalogue (the cluster's replicated metadata), and the *decider* is the host with
+//! the lowest id.
+//!
+//! | answers | the empty node's action |
 //! |---|---|
-//! | a genesis names this directory | take it |
-//! | any node is not empty, also one that is not a host | join |
+//! | a genesis names this directory | take that genesis |
+//! | any node is not empty, even a node that is not a host | join |
 //! | a host has another list of hosts, or of zones | wait |
 //! | a host did not answer | wait |
 //! | this node is not the decider | wait |
-//! | otherwise | found, if a second round has the same result |
+//! | otherwise | found the cluster, if a second round has the same result |
 //!
 //! Not here: why that is safe (`super`).
 
@@ -15,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tidelog_engine::seeded;
-use tidelog_state::groups::Opaque;
+use tidelog_state::groups::OpaqueBytes;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::codes::Coded;
 use tidelog_wire::encode_enum;
@@ -38,11 +43,11 @@ impl Genesis {
 
 impl Field for Genesis {
     fn write(&self, out: &mut FieldWriter) {
-        out.put(&Opaque(self.catalogue.clone()));
+        out.put(&OpaqueBytes(self.catalogue.clone()));
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let Opaque(catalogue) = from.get(field)?;
+        let OpaqueBytes(catalogue) = from.get(field)?;
         Ok(Self { founders: Self::of(&Catalogue::decode(&catalogue)?).founders, catalogue })
     }
 }
@@ -70,13 +75,13 @@ pub(in crate::runtime) enum FoundingAction {
     /// It asks to join, because this node is not empty.
     Join(NodeId),
     /// It asks again.
-    Wait(Waiting),
+    Wait(FoundingDelay),
 }
 
 /// Why a node with an empty directory has no replicas yet. It retries automatically.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Coded)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
-pub enum Waiting {
+pub enum FoundingDelay {
     /// Some hosts did not answer, and no other node has a cluster.
     #[error(
         "E1281 this node is empty, and waits for an answer from {}: it founds a cluster only if every node in \
@@ -154,7 +159,7 @@ pub(in crate::runtime) fn judge(
         return FoundingAction::Join(member);
     }
     if let Some((host, theirs)) = differs {
-        return FoundingAction::Wait(Waiting::OtherHosts {
+        return FoundingAction::Wait(FoundingDelay::OtherHosts {
             host,
             theirs: theirs.clone(),
             ours: hosts.clone(),
@@ -164,11 +169,13 @@ pub(in crate::runtime) fn judge(
     let silent: BTreeSet<NodeId> =
         hosts.iter().copied().filter(|host| !founders.contains_key(host)).collect();
     if !silent.is_empty() && !seeded!(FoundWithoutSilentHosts) {
-        return FoundingAction::Wait(Waiting::Silent { hosts: silent });
+        return FoundingAction::Wait(FoundingDelay::Silent { hosts: silent });
     }
 
     match hosts.first() {
-        Some(decider) if *decider != here => FoundingAction::Wait(Waiting::Decider { decider: *decider }),
+        Some(decider) if *decider != here => {
+            FoundingAction::Wait(FoundingDelay::Decider { decider: *decider })
+        }
         Some(_) | None => FoundingAction::Found(founders),
     }
 }
@@ -183,13 +190,14 @@ pub(in crate::runtime) fn other_zones(
 ) -> FoundingAction {
     let differs = answers.iter().filter(|(host, _)| hosts.contains(host)).find_map(|(host, answer)| {
         let Standing::Empty { zones, .. } = answer else { return None };
-        (zones != ours).then(|| Waiting::OtherZones {
+        (zones != ours).then(|| FoundingDelay::OtherZones {
             host: *host,
             theirs: zones.clone(),
             ours: ours.clone(),
         })
     });
-    let founds = matches!(verdict, FoundingAction::Found(_) | FoundingAction::Wait(Waiting::Decider { .. }));
+    let founds =
+        matches!(verdict, FoundingAction::Found(_) | FoundingAction::Wait(FoundingDelay::Decider { .. }));
     differs.filter(|_| founds).map_or(verdict, FoundingAction::Wait)
 }
 
@@ -215,7 +223,10 @@ mod tests {
             other_zones(judge(NodeId(0), Incarnation(10), &hosts, &answers), &hosts, &ours, &answers)
         };
         assert!(matches!(with(BTreeSet::new()), FoundingAction::Found(_)));
-        assert!(matches!(with(["wset".to_owned()].into()), FoundingAction::Wait(Waiting::OtherZones { .. })));
+        assert!(matches!(
+            with(["wset".to_owned()].into()),
+            FoundingAction::Wait(FoundingDelay::OtherZones { .. })
+        ));
     }
 
     #[test]
@@ -243,12 +254,12 @@ mod tests {
         let grown = [one.clone(), two.clone(), (3, Standing::Member)];
         assert_eq!(verdict(0, 10, &grown), FoundingAction::Join(NodeId(3)), "all first hosts are wiped");
         let differs = verdict(0, 10, &[one.clone(), (2, empty(12, &[1, 2]))]);
-        assert!(matches!(differs, FoundingAction::Wait(Waiting::OtherHosts { host: NodeId(2), .. })));
+        assert!(matches!(differs, FoundingAction::Wait(FoundingDelay::OtherHosts { host: NodeId(2), .. })));
 
         let silent = verdict(0, 10, std::slice::from_ref(&one));
-        assert_eq!(silent, FoundingAction::Wait(Waiting::Silent { hosts: nodes(&[2]) }));
+        assert_eq!(silent, FoundingAction::Wait(FoundingDelay::Silent { hosts: nodes(&[2]) }));
         let follows = verdict(1, 11, &[(0, empty(10, &all)), two.clone()]);
-        assert_eq!(follows, FoundingAction::Wait(Waiting::Decider { decider: NodeId(0) }));
+        assert_eq!(follows, FoundingAction::Wait(FoundingDelay::Decider { decider: NodeId(0) }));
         assert_eq!(
             verdict(0, 10, &[one, two, (3, empty(13, &[0, 1, 2, 3]))]),
             FoundingAction::Found(founders)

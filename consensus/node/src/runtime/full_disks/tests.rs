@@ -12,13 +12,13 @@ struct ManualClock(Mutex<Duration>);
 
 impl ManualClock {
     fn pass(&self, time: Duration) {
-        *self.0.lock().unwrap() += time;
+        *self.0.lock() += time;
     }
 }
 
 impl Clock for ManualClock {
     fn now(&self) -> Duration {
-        *self.0.lock().unwrap()
+        *self.0.lock()
     }
 
     fn wall(&self) -> TimestampMs {

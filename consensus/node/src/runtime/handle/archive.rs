@@ -1,4 +1,5 @@
-//! The archive of a node, as its clients use it: old records, and backups.
+//! Clients need two things from the archive: old records that the nodes no longer have, and backups. These
+//! methods of the handle provide both.
 //!
 //! Not here: the work on the archive (`crate::maintenance`).
 
@@ -13,9 +14,8 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tokio::sync::oneshot;
 
 use super::NodeHandle;
-use crate::mutex::locked;
 use crate::runtime::ReplicaError;
-use crate::runtime::archive_link::{ArchiveState, BackupRequest, Leases, Moment, Noted};
+use crate::runtime::archive_link::{ArchiveState, BackupRequest, BarrierStates, Leases, Moment};
 use crate::runtime::config::BackupSchedule;
 use crate::runtime::threads::apply_queue::ApplyInput;
 
@@ -51,7 +51,7 @@ impl NodeHandle {
     #[must_use]
     pub fn archive_report(&self) -> Option<ArchiveReport> {
         let archive = self.archive_link()?;
-        let ArchiveState { failing, passed, unreadable, missed_backup, .. } = locked(&archive.state).clone();
+        let ArchiveState { failing, passed, unreadable, missed_backup, .. } = archive.state.lock().clone();
         let failed = self.failed_drills().into_iter().max_by_key(|(_, drill)| drill.time);
         let failed = failed.map(|(log, FailedDrill { time, text, .. })| Drill {
             time,
@@ -75,7 +75,7 @@ impl NodeHandle {
         self.archive_link()?.config.backup_schedule
     }
 
-    /// Tells the verdict which scheduled backup is overdue, or that none is.
+    /// Tells the health check which scheduled backup is overdue, or that none is.
     pub fn report_missed_backup(&self, missed: Option<MissedBackup>) {
         self.archive_state(|state| state.missed_backup = missed);
     }
@@ -112,7 +112,7 @@ impl NodeHandle {
 
     /// Reads or changes the state of the archive. `None` without an archive.
     pub(crate) fn archive_state<T>(&self, visit: impl FnOnce(&mut ArchiveState) -> T) -> Option<T> {
-        self.archive_link().map(|link| visit(&mut locked(&link.state)))
+        self.archive_link().map(|link| visit(&mut link.state.lock()))
     }
 
     /// The failed drills of the logs that this node leads, unless a trim or retention has removed their records.
@@ -128,7 +128,7 @@ impl NodeHandle {
 
     /// Reads or changes the leases of running backups, at the time of the monotonic clock. `None` without an archive.
     pub(crate) fn leases<T>(&self, visit: impl FnOnce(&mut Leases, Duration) -> T) -> Option<T> {
-        self.archive_link().map(|link| visit(&mut locked(&link.leases), self.clock().now()))
+        self.archive_link().map(|link| visit(&mut link.leases.lock(), self.clock().now()))
     }
 
     /// Copies the state of `group`, as this node has applied it, and returns its last entry. The step of the backup
@@ -142,8 +142,8 @@ impl NodeHandle {
     }
 
     /// Reads or changes the copies for backups. `None` without an archive.
-    pub(crate) fn noted<T>(&self, visit: impl FnOnce(&mut Noted) -> T) -> Option<T> {
-        self.archive_link().map(|link| visit(&mut locked(&link.noted)))
+    pub(crate) fn noted<T>(&self, visit: impl FnOnce(&mut BarrierStates) -> T) -> Option<T> {
+        self.archive_link().map(|link| visit(&mut link.noted.lock()))
     }
 
     /// Begins or continues the part of one group in a backup, and returns how far it is. This node must lead

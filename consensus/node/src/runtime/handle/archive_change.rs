@@ -1,9 +1,10 @@
 //! Gives a running node another archive, or none.
 //!
-//! Clients read the oldest records of some logs from the archive. If the next archive lacked them, they would be out of
-//! reach. So a change has three rules:
+//! Clients read the oldest records of some logs from the archive. If the next archive lacked these records,
+//! they would be out of reach. So a change has three rules:
 //!
-//! 1. While cluster settings are on trial, no leader removes records from the nodes because the archive has them.
+//! 1. New cluster settings first get a *trial*: all running nodes check them before they take effect. During
+//!    a trial, no leader removes records from the nodes on the grounds that the archive has them.
 //! 2. During the trial, each leader checks that the next store has all records that the nodes no longer have.
 //! 3. After the change, a leader removes records again once it has applied the new settings.
 //!
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use tidelog_archive::{Archive, ArchiveError, Check, Objects, complete_from};
+use tidelog_archive::{Archive, ArchiveError, CheckDepth, Objects, complete_from};
 use tidelog_engine::log::LogReader;
 use tidelog_state::channels::ChannelState;
 use tidelog_state::command::Command;
@@ -180,7 +181,8 @@ async fn first_lacking(
     }
 
     for some in history.chunks(SEGMENTS_AT_ONCE) {
-        let verified = join_all(some.iter().map(|segment| archive.verify(segment, Check::Lengths))).await;
+        let verified =
+            join_all(some.iter().map(|segment| archive.verify(segment, CheckDepth::Lengths))).await;
         for (segment, verified) in some.iter().zip(verified) {
             if verified.as_ref().is_err_and(ArchiveError::is_loss) {
                 return Ok(Some(segment.base..segment.end));

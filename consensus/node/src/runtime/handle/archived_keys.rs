@@ -1,8 +1,10 @@
-//! The keys of the cluster in its archive: brings their files up to date, and finds out what needs which master key.
+//! Before an operator discards a master key, no archived segment or backup may still need it. A *master key*
+//! encrypts the key files, which have the keys of the channels. This module brings the key files in the
+//! archive up to date, and finds out what needs which master key.
 //!
 //! Each answer comes from the store, so a store that does not answer is an error, and never an empty list.
 //!
-//! Not here: the keys before a segment, a checkpoint or a backup (`crate::maintenance`).
+//! Not here: storing the keys before a segment, a checkpoint or a backup (`crate::maintenance`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -155,7 +157,7 @@ impl NodeHandle {
 
 struct Survey<'a> {
     archive: Archive,
-    /// That of the running cluster.
+    /// The catalogue of the running cluster.
     catalogue: &'a Catalogue,
     listed: ListedKeys,
     logs: BTreeMap<LogId, StoredLog>,

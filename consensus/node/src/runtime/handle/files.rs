@@ -1,4 +1,5 @@
-//! The disk of a node, as maintenance uses it: its files, its free space, and checkpoints.
+//! Maintenance needs the disk of a node: its files, its free space, and checkpoints. These methods of the
+//! handle give that access.
 //!
 //! No thread may access a file after the node has ended, because another process may have the directory by
 //! then. So work on files runs through [`NodeHandle::run_blocking`], and the end of the node waits for it.

@@ -1,10 +1,14 @@
-//! What the leaders of logs with dead letters have shown to this node. It may have no replica of these logs.
+//! A work queue that gives up on a job writes a dead letter to another log. Retention may remove the job's
+//! record only if that letter still exists. But this node may have no replica of the letter's log. So this
+//! module remembers what the leaders of these logs have answered.
 //!
-//! A letter counts as the copy of a job only once the leader of its log has shown that it exists. Until then,
-//! `retention.finished` keeps the record. An answer counts only while the settings of its channel stay the same, because
-//! compaction may have been on meanwhile.
+//! A letter counts as the copy of a job only once the leader of its log has shown that the letter exists.
+//! Until then, the setting `retention.finished`, which removes finished jobs, keeps the job's record. An
+//! answer counts only while the settings of the letter's channel stay the same, because compaction may have
+//! been on meanwhile.
 //!
-//! A letter below its log start has *expired*, and keeps no record. Otherwise a limit on the letters could fill the disks.
+//! A letter below its log start has *expired*, and keeps no record. Otherwise a retention limit on the
+//! letters could fill the disks with the records of their jobs.
 //!
 //! Not here: asking these leaders, and counting the jobs that have lost both copies (`tidelog-broker`).
 
@@ -17,7 +21,6 @@ use tidelog_state::queues::{Queue, QueueKey};
 use tidelog_wire::ids::{LogId, Offset};
 
 use super::NodeHandle;
-use crate::mutex::locked;
 
 /// The answers about one log.
 #[derive(Debug)]
@@ -50,7 +53,7 @@ impl NodeHandle {
     /// What the leader of a log with letters has shown under the settings in `catalogue`.
     #[must_use]
     pub fn checked_letters(&self, catalogue: &Catalogue, log: LogId) -> Option<Arc<CheckedLetters>> {
-        let checked = locked(&self.shared.checked_letters).get(&log).cloned();
+        let checked = self.shared.checked_letters.lock().get(&log).cloned();
         checked.filter(|checked| catalogue.shares_settings_of(&checked.asked_with, log.generation))
     }
 
@@ -71,12 +74,12 @@ impl NodeHandle {
         }
 
         let checked = CheckedLetters { gaps, read, is_compacted, asked_with };
-        locked(&self.shared.checked_letters).insert(log, Arc::new(checked));
+        self.shared.checked_letters.lock().insert(log, Arc::new(checked));
     }
 
     /// Forgets the answers about the logs that are no longer needed.
     pub fn retain_checked_letters(&self, is_needed: impl Fn(&LogId) -> bool) {
-        locked(&self.shared.checked_letters).retain(|log, _| is_needed(log));
+        self.shared.checked_letters.lock().retain(|log, _| is_needed(log));
     }
 
     /// The first dead letter of a queue from `log_start` on whose record `retention.finished` must keep.

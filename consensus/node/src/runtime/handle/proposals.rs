@@ -1,11 +1,15 @@
-//! Proposes commands, and waits for their outcomes.
+//! Proposes commands to a raft group, and waits for their outcomes.
 //!
-//! The commands that a caller has for one group share one look at the node's state, one waiter and one reservation. Each has
-//! its own outcome, also if it shares an entry with others (`crate::runtime::threads::bundler`).
+//! One request may have many small commands, so the cost for each command must be low. The commands that a
+//! caller has for one group share one check of the node's state, one waiter (the entry that receives their
+//! answers) and one reservation (the caller's share of the waiting appends). Each command has its own
+//! outcome, even if it shares an entry with other commands (`crate::runtime::threads::bundler`).
 //!
 //! 1. [`NodeHandle::submit_all`] admits the commands, registers their waiter, and queues them for the core.
-//! 2. [`Proposals::outcomes`] waits until each has an answer.
-//! 3. If the caller gives up, the core forgets the tokens. A reservation stays until the answers or its time limit.
+//! 2. [`Proposals::outcomes`] waits until each command has an answer.
+//! 3. If the caller gives up, the raft core forgets the tokens that identify its commands. But commands with
+//!    a reservation stay known until their answers arrive or the reservation expires, because their entries
+//!    still take memory.
 //!
 //! Not here: the table of waiters (`crate::runtime::threads::waiters`).
 
@@ -19,10 +23,10 @@ use tidelog_state::versions;
 use tidelog_wire::ids::GroupId;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use super::{NodeHandle, Shared};
+use super::{HandleState, NodeHandle};
 use crate::runtime::executor::TimedOut;
 use crate::runtime::full_disks::{has_client_state, is_queue_work, is_settling};
-use crate::runtime::threads::combining_queue::NotTaken;
+use crate::runtime::threads::combining_queue::OfferRefusal;
 use crate::runtime::threads::waiters::{Reply, Reservation};
 
 /// Whether the node has had space for the appends of a request.
@@ -40,7 +44,7 @@ pub enum Admission {
 /// Commands that are proposed to one group.
 #[derive(Debug)]
 pub struct Proposals {
-    waiting: Waiting,
+    waiting: PendingReplies,
     begun: Duration,
 }
 
@@ -49,7 +53,7 @@ impl Proposals {
     /// result may still be applied.
     pub async fn outcomes(mut self, within: Duration) -> Vec<Option<Result<Outcome, ProposeError>>> {
         let replies = self.waiting.replies(within).await;
-        let Waiting { shared, group, .. } = &self.waiting;
+        let PendingReplies { shared, group, .. } = &self.waiting;
         let took = shared.clock.now().saturating_sub(self.begun);
         let result = |reply: Option<Reply>| {
             let result = reply.map(|reply| match reply {
@@ -181,7 +185,7 @@ impl NodeHandle {
         &self,
         group: GroupId,
         input: impl FnOnce(Token) -> Input,
-    ) -> Result<Waiting, ProposeError> {
+    ) -> Result<PendingReplies, ProposeError> {
         self.takes_inputs(group)?;
         let waiting = self.wait_for(group, 1, None);
         let token = waiting.first;
@@ -196,11 +200,11 @@ impl NodeHandle {
         group: GroupId,
         count: usize,
         reservation: Option<(Reservation, Duration)>,
-    ) -> Waiting {
+    ) -> PendingReplies {
         let (reservation, end) = reservation.unzip();
         let (first, replies) = self.shared.waiters.enter(count, reservation);
-        let if_dropped = end.map_or(IfDropped::Forget, IfDropped::WaitUntil);
-        Waiting { shared: Arc::clone(&self.shared), group, first, count, replies, if_dropped }
+        let if_dropped = end.map_or(DropAction::Forget, DropAction::WaitUntil);
+        PendingReplies { shared: Arc::clone(&self.shared), group, first, count, replies, if_dropped }
     }
 
     fn takes_inputs(&self, group: GroupId) -> Result<(), ProposeError> {
@@ -212,11 +216,11 @@ impl NodeHandle {
 
     fn offer(&self, group: GroupId, input: Input, bytes: usize) -> Result<(), ProposeError> {
         self.shared.inbox.offer_input(input, bytes).map_err(|not_taken| match not_taken {
-            NotTaken::Full => {
+            OfferRefusal::Full => {
                 self.shared.metrics.inputs_dropped.inc();
                 ProposeError::busy(group)
             }
-            NotTaken::Closed => ProposeError::Stopping,
+            OfferRefusal::Closed => ProposeError::Stopping,
         })
     }
 }
@@ -233,18 +237,18 @@ struct GroupView<'a> {
 
 /// A caller that waits for the answers to `count` tokens, from `first` on.
 #[derive(Debug)]
-pub(super) struct Waiting {
-    shared: Arc<Shared>,
+pub(super) struct PendingReplies {
+    shared: Arc<HandleState>,
     group: GroupId,
     first: Token,
     count: usize,
     replies: oneshot::Receiver<Vec<Option<Reply>>>,
-    if_dropped: IfDropped,
+    if_dropped: DropAction,
 }
 
 /// What happens if a caller stops waiting.
 #[derive(Clone, Copy, Debug)]
-enum IfDropped {
+enum DropAction {
     /// The answers have arrived, so the waiter is already removed.
     Nothing,
     /// The core forgets the tokens.
@@ -253,7 +257,7 @@ enum IfDropped {
     WaitUntil(Duration),
 }
 
-impl Waiting {
+impl PendingReplies {
     /// Waits for a single answer. Returns [`ProposeError::MayHaveCommitted`] after `within`.
     pub(super) async fn reply(mut self, within: Duration) -> Reply {
         let reply = self.replies(within).await.pop().flatten();
@@ -280,29 +284,29 @@ impl Waiting {
             },
         };
 
-        self.if_dropped = IfDropped::Nothing;
+        self.if_dropped = DropAction::Nothing;
         // The node has ended, and has dropped its waiters.
         let unknown = Reply::Failed(ProposeError::MayHaveCommitted { group: self.group });
         replies.unwrap_or_else(|| vec![Some(unknown); self.count])
     }
 }
 
-impl Drop for Waiting {
+impl Drop for PendingReplies {
     fn drop(&mut self) {
         let shared = &self.shared;
         let group = self.group;
         match self.if_dropped {
-            IfDropped::Nothing => {}
-            IfDropped::Forget => {
+            DropAction::Nothing => {}
+            DropAction::Forget => {
                 let tokens = shared.waiters.leave(self.first);
                 if !tokens.is_empty() {
                     shared.inbox.push_input(Input::Forget { group, tokens });
                 }
             }
-            IfDropped::WaitUntil(end) => {
+            DropAction::WaitUntil(end) => {
                 let replies = std::mem::replace(&mut self.replies, oneshot::channel().1);
                 let mut waiting =
-                    Self { shared: Arc::clone(shared), replies, if_dropped: IfDropped::Forget, ..*self };
+                    Self { shared: Arc::clone(shared), replies, if_dropped: DropAction::Forget, ..*self };
                 let left = end.saturating_sub(shared.clock.now());
                 shared.executor.spawn(Box::pin(async move { drop(waiting.replies(left).await) }));
             }

@@ -1,22 +1,28 @@
-//! What may be removed from a log, and why no more. Every remover asks [`Holds::removable`].
+//! Several tasks remove records, and several features still need old records. This module has the one rule
+//! that decides between them. Every remover asks [`Holds::removable`].
 //!
-//! A remover names the offsets that it wants to remove. It gets those below the first hold that binds it:
+//! A *hold* is a reason to keep some offsets. A remover names the offsets that it wants to remove. It may
+//! remove the offsets below the first hold that binds it. In the table, "yes" means that the hold of the
+//! column binds the remover of the row:
 //!
 //! | remover | open transaction | queue | not archived | running backup | backup |
 //! |---|---|---|---|---|---|
 //! | limits of age, size and records | yes | | | yes | |
 //! | `retention.finished` | yes | yes | | yes | |
-//! | local limits, compaction | yes | | yes | | |
-//! | full disks | yes | | | | |
+//! | `local.retention.ms`, `local.retention.bytes`, compaction | yes | | yes | | |
+//! | removal of unarchived records on full disks | yes | | | | |
 //! | a trim | | | | yes | |
 //! | removal from the archive | | | | yes | yes |
 //!
-//! A queue holds its unfinished records, its dead letters that may lack their copy, and all of its dead-letter channel.
-//! It also holds the records that its filter has skipped, until its leader has seen that another queue has finished them.
+//! A work queue holds its unfinished records. It also holds the records that it has given up, until their
+//! copies are known to exist in its dead-letter channel, and it holds all records of that channel. A queue
+//! also holds the records that its filter has skipped, until its leader has seen that another queue has
+//! finished them.
 //!
-//! On the nodes, a running backup holds the log start during its barrier, for at most 5 s. After that it holds only records
-//! that it has yet to upload, and none while the store fails or the disks are full. It notices if it has lost a record
-//! in this way, and begins again.
+//! On the nodes, a running backup holds the log start during its barrier, in which it copies the state of all
+//! raft groups, for at most 5 s. After that it holds only records that it has yet to upload, and none while
+//! the store fails or the disks are full. The backup notices if it has lost a record in this way, and begins
+//! again.
 //!
 //! Not here: what the limits of a channel want to remove, and the removal itself (`crate::maintenance`).
 
@@ -39,7 +45,7 @@ const ENDLESS: Offset = Offset(u64::MAX);
 const TRIM_WAIT: Duration = Duration::from_secs(2);
 const TRIM_PAUSE: Duration = Duration::from_millis(20);
 
-/// A row of the table above.
+/// A task or a command that removes records: a row of the table at the top of this file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Remover {
     Limit,
@@ -86,12 +92,12 @@ pub(crate) struct Holds {
     pub(crate) gaps: Gaps,
 }
 
-/// The answer to a remover.
+/// How far a remover may remove records, and which hold stops it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Removable<'a> {
+pub(crate) struct RemovalBound<'a> {
     /// It may remove the wanted offsets below this one.
     pub(crate) end: Offset,
-    /// Why no more. `None`: only the settings of the channel keep the next record.
+    /// The hold that keeps the next record. `None`: only the settings of the channel keep the next record.
     pub(crate) hold: Option<&'a Hold>,
 }
 
@@ -113,10 +119,10 @@ impl Holds {
     }
 
     /// How many of the `wanted` offsets `remover` may remove, from the first one on.
-    pub(crate) fn removable(&self, remover: Remover, wanted: Range<Offset>) -> Removable<'_> {
+    pub(crate) fn removable(&self, remover: Remover, wanted: Range<Offset>) -> RemovalBound<'_> {
         // Without a queue, nothing is finished.
         if remover == Remover::Finished && self.first(Holder::Queue).is_none() {
-            return Removable { end: wanted.start, hold: None };
+            return RemovalBound { end: wanted.start, hold: None };
         }
 
         let binding = self.all.iter().filter(|Hold { holder, offsets, .. }| {
@@ -125,7 +131,25 @@ impl Holds {
         });
         let hold = binding.min_by_key(|hold| hold.offsets.start);
         let end = hold.map_or(wanted.end, |hold| hold.offsets.start);
-        Removable { end: end.min(self.end).max(wanted.start), hold }
+        let end = end.min(self.end).max(wanted.start);
+
+        debug_assert!(
+            matches!(remover, Remover::Trim | Remover::Archive)
+                || !self.has_any(Holder::Transaction, wanted.start..end),
+            "only a trim removes records of an open transaction from the nodes"
+        );
+        debug_assert!(
+            !matches!(remover, Remover::LocalLimit | Remover::Compaction)
+                || !self.has_any(Holder::Archive, wanted.start..end),
+            "local limits and compaction remove only records that the archive has"
+        );
+        RemovalBound { end, hold }
+    }
+
+    /// Whether `holder` holds any of these `offsets`.
+    fn has_any(&self, holder: Holder, offsets: Range<Offset>) -> bool {
+        let mut holds = self.all.iter().filter(|hold| hold.holder == holder);
+        holds.any(|hold| hold.offsets.start.max(offsets.start) < hold.offsets.end.min(offsets.end))
     }
 
     /// Whether `remover` may remove all `wanted` offsets.
@@ -267,7 +291,7 @@ mod tests {
             holds.add(*holder, None, Offset(offsets.start)..Offset(offsets.end));
         }
 
-        let Removable { end, hold } = holds.removable(remover, Offset(wanted.start)..Offset(wanted.end));
+        let RemovalBound { end, hold } = holds.removable(remover, Offset(wanted.start)..Offset(wanted.end));
         (end.get(), hold.map(|hold| hold.holder))
     }
 

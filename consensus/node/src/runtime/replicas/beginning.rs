@@ -1,15 +1,18 @@
-//! Decides with which data a replica starts. A starting node, a running node that gets a new
-//! replica, and the simulator use the same rules.
+//! A starting replica must keep its own votes and entries, and must never inherit those of an earlier
+//! replica. This module decides with which data a replica starts.
 //!
-//! The files on the disk ([`Held`]) decide:
-//! 1. If the raft log names the replica, the replica continues with it. Such a log is never
-//!    cleared.
-//! 2. Any other log is cleared and gets the name of the replica, in one batch. That batch is
-//!    written after all earlier writes of the node.
-//! 3. An initial member of the group also gets the group's first checkpoint, unless it has ever had
-//!    any data. So a crash between the name and the checkpoint does no harm: the next start writes
-//!    the checkpoint.
-//! 4. A first voter of a split continues from the checkpoint that its parent has left, as after a snapshot. Without one it is blank.
+//! A starting node, a running node that gets a new replica, and the simulator use the same rules.
+//!
+//! The files on the disk ([`StoredGroup`]) decide:
+//! 1. If the raft log names the replica, the replica continues with it. A start never clears such a log.
+//! 2. Any other log is cleared and gets the name of the replica, in one batch. That batch is written after
+//!    all earlier writes of the node.
+//! 3. An initial member of the raft group also gets the group's first checkpoint, unless it has ever had any
+//!    data. So a crash between the name and the checkpoint does no harm: the next start writes the
+//!    checkpoint.
+//! 4. A split creates a child group from some logs of a parent group. An initial voter of the child continues
+//!    from the checkpoint that the parent has left, as after a snapshot. Without that checkpoint, the replica
+//!    starts empty and waits for a snapshot.
 //!
 //! Not here: whether the replica has lost votes or entries (`tidelog_consensus::core`), and stopping its
 //! predecessor (`crate::runtime::replicas`).
@@ -27,7 +30,7 @@ use tidelog_wire::ids::{GroupId, ReplicaId};
 
 /// What the disk has of one group.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct StoredGroup {
     /// Its part of the raft log.
     pub log: GroupLog,
     /// Facts from the newest readable checkpoint.
@@ -38,7 +41,7 @@ pub(crate) struct Held {
 
 /// With which data a replica starts. The caller uses the parts in this order.
 #[derive(Clone, Debug)]
-pub(crate) struct Beginning {
+pub(crate) struct ReplicaSetup {
     /// Names the replica in the raft log. Must be durable before the next part.
     pub named: Option<GroupWrite>,
     /// The group's first checkpoint. The machine is restored from it, or from the existing
@@ -48,7 +51,7 @@ pub(crate) struct Beginning {
     pub start: ReplicaStart,
 }
 
-impl Held {
+impl StoredGroup {
     /// Reads the files of `group` for `replica`. `vote` is the entry that the start of the node
     /// found in the votes file.
     ///
@@ -95,7 +98,7 @@ impl Held {
         group: GroupId,
         replica: ReplicaId,
         genesis: Option<&GroupPlacement>,
-    ) -> Beginning {
+    ) -> ReplicaSetup {
         let continues = self.log.replica == Some(replica);
         let named = GroupWrite { clear: true, replica: Some(replica), ..GroupWrite::new(group) };
         if let Some(first) =
@@ -107,7 +110,7 @@ impl Held {
             let log =
                 GroupLog { replica: Some(replica), hard_state: hard_state.clone(), ..GroupLog::default() };
             let start = ReplicaStart { group, replica, checkpoint: first, log, vote: None };
-            return Beginning {
+            return ReplicaSetup {
                 named: Some(GroupWrite { hard_state: Some(hard_state), ..named }),
                 first: None,
                 start,
@@ -121,7 +124,7 @@ impl Held {
         if let Some(first) = &first {
             start.checkpoint = CheckpointFacts::from(first);
         }
-        Beginning { named: (!continues).then_some(named), first, start }
+        ReplicaSetup { named: (!continues).then_some(named), first, start }
     }
 
     /// Whether a split has left the checkpoint for `replica`, which has not run since.
@@ -185,7 +188,7 @@ mod tests {
         let applied = EntryId { index: RaftIndex(7), term: Term(3) };
         let members = Members::of_voters(vec![(REPLICA, NodeId(1))]);
         let known = CheckpointFacts { applied, last_durable: applied, members };
-        let held = Held { log: log_of(REPLICA), checkpoint: Some(known.clone()), vote: None };
+        let held = StoredGroup { log: log_of(REPLICA), checkpoint: Some(known.clone()), vote: None };
         let begun = held.clone().begin(GROUP, REPLICA, None);
         assert!(begun.named.is_none() && begun.first.is_none());
         assert_eq!(begun.start.checkpoint, known);
@@ -202,7 +205,7 @@ mod tests {
     fn a_repair_fits_a_replica_that_has_only_its_checkpoint() {
         let entry = |index, term| EntryId { index: RaftIndex(index), term: Term(term) };
         let known = CheckpointFacts { applied: entry(7, 3), ..CheckpointFacts::default() };
-        let held = |log| Held { log, checkpoint: Some(known.clone()), vote: None };
+        let held = |log| StoredGroup { log, checkpoint: Some(known.clone()), vote: None };
         let empty = held(log_of(REPLICA));
         assert!(empty.continues_from(entry(7, 3)));
         assert!(!empty.continues_from(entry(6, 3)) && !empty.continues_from(entry(8, 3)));
@@ -220,7 +223,7 @@ mod tests {
     #[test]
     fn an_initial_member_without_its_first_checkpoint_gets_it_after_a_crash() {
         let placement = first_member();
-        let named = Held { log: log_of(REPLICA), ..Held::default() };
+        let named = StoredGroup { log: log_of(REPLICA), ..StoredGroup::default() };
         let begun = named.begin(GROUP, REPLICA, Some(&placement));
         assert_eq!(begun.first, Some(group_genesis(GROUP, &placement)));
         assert!(begun.named.is_none() && !begun.start.is_blank());
@@ -229,8 +232,8 @@ mod tests {
         let span = Some(Span { first: RaftIndex(2), last: RaftIndex(3) });
         let vote = Vote { group: GROUP, replica: REPLICA, term: Term(4), vote: None };
         for lost in [
-            Held { log: GroupLog { span, ..log_of(REPLICA) }, ..Held::default() },
-            Held { log: log_of(REPLICA), vote: Some(vote), ..Held::default() },
+            StoredGroup { log: GroupLog { span, ..log_of(REPLICA) }, ..StoredGroup::default() },
+            StoredGroup { log: log_of(REPLICA), vote: Some(vote), ..StoredGroup::default() },
         ] {
             let begun = lost.begin(GROUP, REPLICA, Some(&placement));
             assert!(begun.first.is_none() && begun.start.is_blank());

@@ -1,9 +1,12 @@
-//! Reads and rewrites the raft log of a replica that waits for the repair of its entries.
+//! A replica with damaged raft entries waits for copies from other nodes. This module reads its raft log to
+//! find the damage, and rewrites the raft log with the copies.
 //!
-//! The caller has the lock of [`Replicas`], so no other task starts, repairs or removes a replica meanwhile. It does
-//! not keep the lock while it asks other nodes. So a write first checks that the files have not changed.
+//! The caller has the lock of [`Replicas`], so no other task starts, repairs or removes a replica meanwhile.
+//! The caller does not keep the lock while it asks other nodes. So a write first checks that the files have
+//! not changed.
 //!
-//! Not here: the rules (`crate::entry_repair`), and asking other nodes (`crate::runtime::cluster::entry_repairs`).
+//! Not here: the rules (`crate::entry_repair`), and asking other nodes
+//! (`crate::runtime::cluster::entry_repairs`).
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! The error of starting, repairing and removing a replica. The caller retries later.
+//! The error of starting, repairing and removing a replica. The caller retries later, and must know whether a
+//! restart of the replica can help.
 //!
-//! [`ReplicaError::remedy`] decides by the variant of the error whether a restart can help. No code
-//! reads the text.
+//! [`ReplicaError::remedy`] decides that by the variant of the error. No code reads the text.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ pub(crate) enum ReplicaError {
     Archive(#[from] ArchiveError),
     /// An archived segment has another history than the running log.
     #[error(
-        "E1253 log {log}: the archived copy ends at offset {end} with chain {expected}, and the log has chain {found} there: \
+        "E1253 {log:#}: the archived copy ends at offset {end} with chain {expected}, and the log has chain {found} there: \
          do not restore from this archive; compare the replicas with `tidelog cluster compare --deep`"
     )]
     OtherArchive { log: LogId, end: Offset, expected: Chain, found: Chain },
@@ -58,25 +58,26 @@ pub(crate) enum ReplicaError {
     NoAnswer { limit: Duration },
     /// A newer replica of the group has replaced it on this node.
     #[error(
-        "E1247 group {group}: replica {successor} has replaced replica {replica} on this node; nothing to do"
+        "E1247 raft group {group}: replica {successor} has replaced replica {replica} on this node; nothing to do"
     )]
     Replaced { group: GroupId, replica: ReplicaId, successor: ReplicaId },
     /// The raft log belongs to another replica.
     #[error(
-        "E1248 group {group}: the raft log belongs to replica {found:?}, expected replica {expected}; it is \
-         retried automatically"
+        "E1248 raft group {group}: the raft log belongs to {}, expected replica {expected}; it is \
+         retried automatically",
+        .found.map_or_else(|| "no replica".to_owned(), |found| format!("replica {found}"))
     )]
     OtherReplica { group: GroupId, expected: ReplicaId, found: Option<ReplicaId> },
     /// The raft log no longer continues the fetched segments.
     #[error(
-        "E1249 group {group}: the raft log ends at entry {last} and does not continue the fetched segments, \
+        "E1249 raft group {group}: the raft log ends at entry {last} and does not continue the fetched segments, \
          which end at entry {snapshot}; they are fetched again automatically"
     )]
     Outdated { group: GroupId, snapshot: RaftIndex, last: RaftIndex },
     /// The parent of a split may still use the logs.
     #[error(
-        "E1275 group {group} waits until group {parent} has a checkpoint of its split at entry {index} on this node; it is \
-         retried automatically: if this lasts, follow the errors of group {parent}"
+        "E1275 raft group {group} waits until raft group {parent} has a checkpoint of its split at entry {index} on this node; it is \
+         retried automatically: if this lasts, follow the errors of raft group {parent}"
     )]
     AwaitsSplit { group: GroupId, parent: GroupId, index: RaftIndex },
 }

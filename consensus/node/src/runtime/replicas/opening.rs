@@ -1,11 +1,17 @@
-//! Opens the logs of a replica on a running node, and keeps the frames that its raft log refers to.
+//! Opens the logs of a replica on a running node, without losing a batch that the raft log refers to.
 //!
-//! 1. The raft log stores their batches if it has the space. Otherwise the frames are pinned.
-//! 2. Apply opens the logs. A log that would lose a pinned frame stays closed, and the replica halts.
-//! 3. Only then the batches may use the disk reserve, for the next restart. Without damage, a full disk needs its
-//!    reserve for trims and checkpoints.
+//! A reference is a raft entry whose batch is only in a segment. Opening a log cuts all frames after a
+//! damaged frame, and could so cut the only copy of such a batch.
 //!
-//! Not here: which frames are needed (`tidelog_consensus::raft_log`), and damaged entries (`super::damaged_entries`).
+//! 1. The raft log stores the batches of the references if it has the space. Otherwise the frames are pinned,
+//!    that is, protected from being cut.
+//! 2. Apply opens the logs. A log that would lose a pinned frame stays closed, and the replica does not run.
+//! 3. Only after such a failure, the raft log may store the batches in the disk reserve, which is the space
+//!    that a node keeps for a full disk. The next restart of the replica can then open the log. Without
+//!    damage, a full disk needs its reserve for trims and checkpoints.
+//!
+//! Not here: which frames are needed (`tidelog_consensus::raft_log`), and damaged entries
+//! (`super::damaged_entries`).
 
 use std::sync::Arc;
 
@@ -19,12 +25,13 @@ use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::Replicas;
 use super::error::ReplicaError;
-use crate::runtime::threads::apply_queue::{ApplyInput, Opening};
+use crate::runtime::threads::apply_queue::{ApplyInput, OpenRequest};
 
 impl Replicas {
     /// Restores the state machine of a replica from its checkpoint. `is_halted`: the replica will not run.
     pub(super) async fn open_logs(&self, start: &ReplicaStart, is_halted: bool) -> Result<(), ReplicaError> {
-        let opening = Opening { group: start.group, is_halted, pin: self.protect_references(start).await? };
+        let opening =
+            OpenRequest { group: start.group, is_halted, pin: self.protect_references(start).await? };
         let opened = self.ask_apply(|done| ApplyInput::Open(opening, done)).await?;
         if matches!(opened, Err(ApplyError::CannotChange { source: LogError::FramesNeeded { .. }, .. })) {
             self.store_in_reserve(start).await?;

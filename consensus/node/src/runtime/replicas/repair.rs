@@ -1,15 +1,16 @@
-//! Decides which damaged replica is repaired next, and when. It repairs one group after the other,
-//! as long as anything is damaged.
+//! A replica with damaged segments must get intact copies while other nodes still have them. This module
+//! decides which damaged replica is repaired next, and when. It repairs one raft group after the other, as
+//! long as anything is damaged.
 //!
-//! Any read of a segment may find damage, and the log marks it. The replica still has all its votes
-//! and entries, so it continues to vote and to acknowledge. The first damage in a log starts a
-//! scrub of the whole log (`super::scrubbing`), and the repair waits for it. So one restart of the
-//! replica repairs everything that is damaged. Damage that no other node can repair stays, and the
-//! repair is retried.
+//! Any read of a segment may find damage, and the log marks it. The replica still has all its votes and
+//! entries, so it continues to vote and to acknowledge. The first damage in a log starts a scrub, which reads
+//! and verifies the whole log (`super::scrubbing`), and the repair waits for it, at first for up to a minute.
+//! So usually one restart of the replica repairs everything that is damaged. Damage that no other node can
+//! repair stays, and the repair is retried.
 //!
-//! Records that the disk refuses to read are repaired in the same way, if one more read fails first.
-//! They get no mark, so each read still tries the disk: if a storage network fails under all replicas,
-//! they serve the records again as soon as it returns.
+//! Records that the disk refuses to read are repaired in the same way, if one more read fails first. These
+//! records are not marked as damaged, so each read still tries the disk: if a storage network fails under all
+//! replicas, the replicas serve the records again as soon as the network returns.
 //!
 //! Not here: fetching the segments (`crate::runtime::snapshots`), and installing them
 //! (`crate::runtime::replicas`).

@@ -1,27 +1,27 @@
-//! Decides when replicas that a disk error has halted are restarted.
+//! A disk error *halts* a replica: it no longer takes part in its raft group. The replica should continue
+//! without an operator if the error passes. This module decides when such a replica restarts.
 //!
-//! A disk that refuses a write, or has too little space for a snapshot, may accept it later. A
-//! restart of the node would then continue with the data on disk. The same works for a single
-//! replica: it is stopped, recovered and started again. The first attempt comes after one second.
-//! Then the pauses double, up to a minute. If the cause persists, the replica halts at the same
-//! place, and no data is lost.
+//! A disk that refuses a write, or has too little space for a snapshot, may accept it later. A restart of the
+//! node would then continue with the data on disk. The same works for a single replica: it is stopped,
+//! recovered and started again. The first attempt comes after one second. Then the pauses double, up to a
+//! minute. If the cause persists, the replica halts at the same place, and no data is lost.
 //!
 //! A restart cannot help in these cases:
-//! - The replica may have lost votes or entries. It is replaced
-//!   (`crate::runtime::cluster::membership`).
+//! - The replica may have lost votes or entries. It is replaced (`crate::runtime::cluster::membership`).
 //! - It waits for copies of its damaged entries (`crate::entry_repair`).
 //! - Two committed histories differ. An operator must decide.
 //! - A sync has failed. That ends the process.
+//! - The cluster has removed or replaced this data directory.
 //!
-//! **Bugs.** If an invariant did not hold (`tidelog_consensus::invariants`), one restart helps if the memory was
-//! damaged. After that, the same entries would lead to the same error. So the replica stays halted,
-//! until the cluster can replace it or the node runs another release. It has all votes and entries.
-//! The group may need them, so the cluster replaces it only while the group has a leader and a
-//! majority without it. If the bug affects all replicas, there is no such leader, and nothing is
-//! given up.
+//! **Bugs.** If an invariant did not hold (`tidelog_consensus::invariants`), one restart helps if the memory
+//! was damaged. After that, the same entries would lead to the same error. So the replica stays halted, until
+//! the cluster can replace it or the node runs another release. It has all votes and entries. The raft group
+//! may need them, so the cluster replaces it only while the group has a leader and a majority without it. If
+//! the bug affects all replicas, there is no such leader, and nothing is given up.
 //!
-//! **Unreadable checkpoints.** A restart helps if the error passes, but a bad block stays. So after [`REFUSED_MAX`], the
-//! cluster may replace the replica under the same condition. As long as the group needs it, the restarts go on.
+//! **Unreadable checkpoints.** A restart helps if the error passes, but a bad block stays. So after
+//! [`REFUSED_MAX`], the cluster may replace the replica under the same condition. As long as the group needs
+//! it, the restarts go on.
 //!
 //! Not here: how a replica restarts (`crate::runtime::replicas`).
 
@@ -40,7 +40,7 @@ const REFUSED_MAX: Duration = Duration::from_secs(12);
 
 /// Halted replicas, and those that were restarted recently.
 #[derive(Debug, Default)]
-pub(in crate::runtime) struct Stopped {
+pub(in crate::runtime) struct HaltedReplicas {
     groups: BTreeMap<GroupId, Attempt>,
     /// Replicas that were restarted after a bug.
     restarted: BTreeSet<(GroupId, ReplicaId)>,
@@ -50,7 +50,7 @@ pub(in crate::runtime) struct Stopped {
 
 /// What to do about a halted replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::runtime) enum Help {
+pub(in crate::runtime) enum HaltAction {
     /// Restart it.
     Restart,
     /// Restart it. If the disk still refuses to read its state, replace it, if its group works without it.
@@ -67,13 +67,13 @@ struct Attempt {
     pause: Duration,
 }
 
-impl Stopped {
+impl HaltedReplicas {
     /// Returns the replicas to help now, and counts that as an attempt.
     pub(in crate::runtime) fn due(
         &mut self,
         statuses: &[Arc<GroupStatus>],
         now: Duration,
-    ) -> Vec<(GroupId, ReplicaId, Help)> {
+    ) -> Vec<(GroupId, ReplicaId, HaltAction)> {
         if seeded!(LeaveHaltedReplica) {
             return Vec::new();
         }
@@ -103,14 +103,14 @@ impl Stopped {
         }
     }
 
-    fn next_help(&mut self, status: &GroupStatus, now: Duration) -> Help {
+    fn next_help(&mut self, status: &GroupStatus, now: Duration) -> HaltAction {
         let replica = (status.group, status.replica);
         if has_remedy(status, Remedy::RestartOnce) && !self.restarted.insert(replica) {
-            return Help::Replace;
+            return HaltAction::Replace;
         }
         match self.refused_since.get(&replica) {
-            Some(since) if now.saturating_sub(*since) >= REFUSED_MAX => Help::RestartOrReplace,
-            Some(_) | None => Help::Restart,
+            Some(since) if now.saturating_sub(*since) >= REFUSED_MAX => HaltAction::RestartOrReplace,
+            Some(_) | None => HaltAction::Restart,
         }
     }
 }

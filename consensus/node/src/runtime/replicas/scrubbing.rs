@@ -1,20 +1,20 @@
-//! Scrubs: after the first damage in a log, the whole log is read and verified, so that one repair
-//! covers all damage.
+//! Scrubs: after the first damage in a log, the whole log is read and verified, so that one repair covers all
+//! damage.
 //!
-//! A repair restarts the replica, and damaged ranges rarely occur alone. So the first damaged range
-//! starts a scrub of its log, and the repair waits until the scrub ends. It waits for at most one
-//! minute. Then it repairs what was found until then, and each further repair waits twice as long
-//! as the previous one.
+//! A repair restarts the replica, and damaged ranges rarely occur alone. So the first damaged range starts a
+//! scrub of its log, and the repair waits until the scrub ends. The repair waits for at most one minute. Then
+//! it repairs what was found until then, and each further repair waits twice as long as the previous repair.
 //!
-//! The log marks the damage that a scrub finds, as it does for any read. The next checkpoint has
-//! these marks. A restart of the node ends the scrub, and the remaining marks start another one.
+//! The log marks the damage that a scrub finds, as it does for any read. The next checkpoint stores these
+//! marks, which are the damaged offsets. A restart of the node ends the scrub, and the remaining marks start
+//! another scrub.
 //!
 //! # Limits
 //! | resource | limit |
 //! |---|---|
 //! | concurrent scrubs | one |
 //! | disk | half of the time, and 128 MiB/s; 4 MiB at a time, on a blocking thread |
-//! | scrubs of one log | one per hour, and only for damage that the previous one did not see |
+//! | scrubs of one log | one per hour, and only for damage that the previous scrub did not see |
 //!
 //! Damage that no read has found is found by the regular scrubs (`crate::maintenance`). They wait while a
 //! scrub of this file runs.
@@ -26,7 +26,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_engine::log::{BadRange, Verified};
+use tidelog_engine::log::{BadRange, VerifiedPiece};
 use tidelog_state::machine::LogReaders;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::lengths::wide;
@@ -231,7 +231,7 @@ async fn scrub(snapshots: &Arc<SnapshotManager>, readers: &LogReaders, log: LogI
 /// The bad ranges of a piece that were not among the `known` damage before.
 pub(crate) fn new_damage<'a>(
     known: &'a [Range<Offset>],
-    piece: &'a Verified,
+    piece: &'a VerifiedPiece,
 ) -> impl Iterator<Item = &'a BadRange> {
     let covers = |bad: &BadRange, known: &Range<Offset>| {
         known.start <= bad.offsets.start && bad.offsets.end <= known.end

@@ -1,14 +1,16 @@
-//! A log has one owner on a node. So the child of a split starts only when no ancestor can open its logs again.
+//! Two raft groups must never open the same log on one node. A split gives some logs of a parent group to a
+//! new child group. If the parent restarts from a checkpoint before the split, it opens the logs of its
+//! child. So the child starts only when no ancestor can open these logs again.
 //!
 //! | the ancestor has on this node | the child |
 //! |---|---|
 //! | only checkpoints from after the split | starts |
-//! | a replica, and an older checkpoint | waits for the next checkpoint, which removes that one |
-//! | no replica, but an older checkpoint | removes these remains, and starts. Those of a lost group stay: they may be its only copy |
-//! | a blank replica that may get an older snapshot | waits |
+//! | a replica, and an older checkpoint | waits for the next checkpoint, which removes the older checkpoint |
+//! | no replica, but an older checkpoint | removes these remains, and starts. If all replicas of the ancestor count as lost, the child waits instead: the remains may be the only copy |
+//! | an empty replica that may still get a snapshot from before the split | waits |
 //! | nothing | starts |
 //!
-//! Not here: with which data it starts (`super::beginning`).
+//! Not here: with which data the child starts (`super::beginning`).
 
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use tidelog_engine::directory::SystemClock;
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_state::machine::Catalogue;
 
-use super::super::fatal::Fatal;
+use super::super::fatal::FatalHook;
 use super::super::one_log::{GROUP, machines_with_a_batch};
 use super::super::one_node::executor;
 use super::super::snapshots::SnapshotWiring;
@@ -27,14 +27,14 @@ async fn a_replaced_replica_never_starts_again() {
     raft_log.write(&[named], true).unwrap();
 
     let inbox = Arc::new(Inbox::new(executor()));
-    let apply = Arc::new(ApplyBox::new());
+    let apply = Arc::new(ApplyQueue::new());
     let wiring = SnapshotWiring {
         inbox: Arc::clone(&inbox),
         apply: Arc::clone(&apply),
         metrics: Arc::default(),
         executor: executor(),
         clock: Arc::new(SystemClock::default()),
-        fatal: Fatal::new(|message| panic!("fatal: {message}")),
+        fatal: FatalHook::new(|message| panic!("fatal: {message}")),
     };
 
     let reason =
@@ -46,9 +46,12 @@ async fn a_replaced_replica_never_starts_again() {
         engine,
         raft_log,
         votes: BTreeMap::new(),
-        published: Arc::new(Published::new(Arc::new(Catalogue::genesis(&[GROUP], &[])), vec![successor])),
+        published: Arc::new(PublishedState::new(
+            Arc::new(Catalogue::genesis(&[GROUP], &[])),
+            vec![successor],
+        )),
         inbox: Arc::clone(&inbox),
-        writer: ToWriter::new().0,
+        writer: WriterSender::new().0,
         apply,
         checkpointer: crossbeam_channel::unbounded().0,
         scan_turn: Arc::default(),

@@ -1,27 +1,28 @@
-//! The bandwidth limit for all copies and repairs that this node sends. The catalogue has its value.
+//! Copies and repairs must not take all bandwidth from clients. So one limit applies to all copies and
+//! repairs that this node sends. The catalogue (the cluster's replicated metadata) has its value.
 //!
-//! 1. Each piece of a transfer waits until the earlier pieces of all transfers have had their time. So a new limit also
-//!    applies to running transfers.
-//! 2. While a group is copied, it may also send as many bytes as it applies. So a copy gains on its group at the rate of the
-//!    limit, and ends under any load. The new replica must take that load anyway.
+//! 1. Each piece of a transfer waits for the time that the earlier pieces of all transfers take at the limit.
+//!    So a new limit also applies to running transfers.
+//! 2. While a raft group is copied, its transfer may also send as many bytes as the group applies. So a copy
+//!    catches up with its group at the rate of the limit, and ends under any load. The new replica must take
+//!    that load anyway.
 //!
-//! The lowest limit is 64 KiB per second. Three transfers with pieces of 128 KiB then wait for 6 s each, and a receiver
-//! waits for 10 s.
+//! The lowest limit is 64 KiB per second. Three transfers with pieces of 128 KiB then wait for 6 s each, and
+//! a receiver waits for 10 s.
 //!
 //! Not here: the waiting itself (`tidelog_consensus::transport`).
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tidelog_consensus::transport::BulkObject;
 use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::lengths::wide;
-
-use crate::mutex::locked;
 
 /// Transfers may make up for this much time, because timers wake them late.
 const BURST: Duration = Duration::from_millis(20);
@@ -35,7 +36,7 @@ pub(in crate::runtime) struct Bandwidth(Mutex<Budget>);
 #[derive(Debug, Default)]
 struct Budget {
     bytes_per_second: Option<u64>,
-    /// When the pieces so far have had their time.
+    /// When the pieces so far will have been sent, at the rate of the limit.
     free_at: Duration,
     credits: BTreeMap<GroupId, Credit>,
 }
@@ -50,7 +51,7 @@ struct Credit {
 impl Bandwidth {
     /// Sets the limit, and forgets the copies that have ended. Call it regularly.
     pub(in crate::runtime) fn update(&self, bytes_per_second: Option<u64>, now: Duration) {
-        let mut budget = locked(&self.0);
+        let mut budget = self.0.lock();
         if budget.bytes_per_second != bytes_per_second {
             *budget = Budget { bytes_per_second, ..Budget::default() };
         }
@@ -59,13 +60,13 @@ impl Bandwidth {
 
     /// Counts the bytes of applied entries.
     pub(in crate::runtime) fn applied(&self, group: GroupId, bytes: u64) {
-        if let Some(credit) = locked(&self.0).credits.get_mut(&group) {
+        if let Some(credit) = self.0.lock().credits.get_mut(&group) {
             credit.bytes = credit.bytes.saturating_add(bytes);
         }
     }
 
     fn delay(&self, group: GroupId, bytes: u64, now: Duration) -> Option<Duration> {
-        let mut budget = locked(&self.0);
+        let mut budget = self.0.lock();
         let rate = budget.bytes_per_second?;
         let credit = budget.credits.entry(group).or_default();
         credit.used_at = now;
@@ -82,14 +83,14 @@ impl Bandwidth {
 }
 
 /// An object of a group that is sent within the limit.
-pub(super) struct Limited {
+pub(super) struct ThrottledObject {
     pub(super) object: Box<dyn BulkObject>,
     pub(super) group: GroupId,
     pub(super) bandwidth: Arc<Bandwidth>,
     pub(super) clock: Arc<dyn Clock>,
 }
 
-impl BulkObject for Limited {
+impl BulkObject for ThrottledObject {
     fn total(&self) -> u64 {
         self.object.total()
     }

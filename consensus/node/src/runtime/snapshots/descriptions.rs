@@ -1,8 +1,11 @@
-//! Borrows the description of a segment from other nodes, so that an export needs no intact header or footer.
+//! Borrows the description of a segment, from other nodes. A description is the segment's entry in a
+//! *manifest*, the list of the files of a snapshot. So a node can export a snapshot even if the header or
+//! footer of a segment is damaged.
 //!
-//! A repair needs the manifest of another replica. If each replica has lost the header or footer of another segment, none can
-//! build a manifest, although the group has every record. So an export that fails at a segment notes it. The node then asks
-//! the others how they describe that segment, and the next attempt uses their answers.
+//! A repair needs the manifest of another replica. If each replica has lost the header or footer of another
+//! segment, no replica can build a manifest, although the raft group has every record. So an export that
+//! fails at a segment notes that segment. The node then asks the other nodes how they describe that segment,
+//! and the next attempt uses their answers.
 //!
 //! Not here: which answers fit (`tidelog_consensus::snapshot::build_manifest`).
 
@@ -14,7 +17,7 @@ use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use super::repair::fetch_whole;
-use super::{KEPT, Open, SnapshotManager, locked};
+use super::{KEPT, SnapshotManager, SnapshotResources};
 
 /// What the exports of one group need from other nodes.
 #[derive(Default)]
@@ -28,17 +31,17 @@ pub(super) struct Descriptions {
 impl SnapshotManager {
     /// Notes that an export has failed at the segment that begins at `base`.
     pub(super) fn want_description(&self, group: GroupId, log: LogId, base: Offset) {
-        locked(&self.descriptions).entry(group).or_default().wanted = Some((log, base));
+        self.descriptions.lock().entry(group).or_default().wanted = Some((log, base));
     }
 
     pub(super) fn borrowed_descriptions(&self, group: GroupId) -> Vec<(LogId, SegmentFile)> {
-        locked(&self.descriptions).get(&group).map(|known| known.borrowed.clone()).unwrap_or_default()
+        self.descriptions.lock().get(&group).map(|known| known.borrowed.clone()).unwrap_or_default()
     }
 
     /// Asks for the wanted descriptions, and forgets those of groups whose exports have not failed for a long time.
     pub(super) fn ask_for_descriptions(self: &Arc<Self>, now: Duration) {
         let mut due = Vec::new();
-        locked(&self.descriptions).retain(|group, known| {
+        self.descriptions.lock().retain(|group, known| {
             if let Some((log, base)) = known.wanted.take() {
                 known.asked_at = now;
                 due.push((*group, log, base));
@@ -51,7 +54,7 @@ impl SnapshotManager {
     }
 
     async fn borrow_description(&self, group: GroupId, log: LogId, base: Offset) {
-        let Some(Open { transport: Some(transport), .. }) = self.files() else { return };
+        let Some(SnapshotResources { transport: Some(transport), .. }) = self.files() else { return };
         let request = SnapshotRequest { group, digest: 0, part: SnapshotPart::Description { log, base } };
         let mut answers = Vec::new();
         for peer in transport.connected() {
@@ -61,7 +64,7 @@ impl SnapshotManager {
             answers.extend(described.filter(|file| file.base == base).map(|file| (log, file)));
         }
 
-        if let Some(known) = locked(&self.descriptions).get_mut(&group) {
+        if let Some(known) = self.descriptions.lock().get_mut(&group) {
             known.borrowed.retain(|(of, file)| (*of, file.base) != (log, base));
             known.borrowed.extend(answers);
         }

@@ -1,34 +1,35 @@
-//! Fetches segments that this node's disk has lost or damaged, for a replica with a complete raft
-//! log.
+//! Fetches segments that this node's disk has lost or damaged, for a replica with a complete raft log.
 //!
-//! Such a replica still has all its votes and entries. It continues to vote and to acknowledge, so
-//! no leader sends it a snapshot. But no entry restores the data before its newest checkpoint.
+//! Such a replica still has all its votes and entries. It continues to vote and to acknowledge, so no leader
+//! sends it a snapshot. But no entry restores the data before its newest checkpoint.
 //!
-//! 1. The replica requests a manifest from the other nodes. The manifest must be at least as new as
-//!    its own checkpoint was at the first request. The replica waits until a node has written such a one.
-//! 2. It fetches the files in this manifest that are missing or damaged here, while it keeps
+//! 1. The replica requests a *manifest* from the other nodes: a checkpoint with the list of its files. The
+//!    manifest must be at least as new as its own checkpoint was at the first request. The replica waits
+//!    until a node has written such a checkpoint.
+//! 2. The replica fetches the files in this manifest that are missing or damaged here, while it keeps
 //!    running.
-//! 3. It is stopped. The files and the checkpoint of the manifest are installed, and it continues
+//! 3. The replica is stopped. The files and the checkpoint of the manifest are installed, and it continues
 //!    from that checkpoint as after a restart (`crate::runtime::replicas`).
 //!
-//! If the core needs a snapshot of the group, that fetch has priority.
+//! If the core needs a snapshot of the raft group, that fetch has priority.
 //!
-//! A manifest may list a compacted file that only its node has, and that is damaged there. So each failure moves the
-//! request to the next node. If no manifest helps, the compactor merges single segments (`crate::maintenance`).
+//! A manifest may list a compacted file that only its node has, and that is damaged there. So each failure
+//! moves the request to the next node. If no manifest helps, the compactor merges single segments
+//! (`crate::maintenance`).
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tidelog_consensus::core::{FetchSnapshot, Input, MANIFEST_BYTES_MAX};
+use tidelog_consensus::core::{Input, MANIFEST_BYTES_MAX, SnapshotFetch};
 use tidelog_consensus::snapshot::{Manifest, SnapshotError, SnapshotPart, SnapshotRequest, digest, repair};
 use tidelog_consensus::transport::{Network, TransportError};
 use tidelog_engine::replica::{EntryId, Pin};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::Mutex;
 
-use super::{FETCH_PAUSE, Open, Purpose, SnapshotManager, locked, logs_named, remove_deleted};
+use super::{FETCH_PAUSE, Purpose, SnapshotManager, SnapshotResources, logs_named, remove_deleted};
 use crate::runtime::replicas::error::ReplicaError;
 
 /// A repair logs at most this many of its ranges.
@@ -61,19 +62,19 @@ impl SnapshotManager {
     ) -> Result<Option<Repair>, ReplicaError> {
         let staged = self.fetch_repair(group, damaged).await;
         if staged.is_err() {
-            locked(&self.fetches).entry(group).or_default().failed_repairs += 1;
+            self.fetches.lock().entry(group).or_default().failed_repairs += 1;
         }
         staged
     }
 
     /// Number of failed repairs of the group since its last successful one.
     pub(in crate::runtime) fn failed_repairs(&self, group: GroupId) -> usize {
-        locked(&self.fetches).get(&group).map_or(0, |fetch| fetch.failed_repairs)
+        self.fetches.lock().get(&group).map_or(0, |fetch| fetch.failed_repairs)
     }
 
     /// Forgets the failed repairs of all groups but those that are `kept`.
     pub(in crate::runtime) fn keep_failed_repairs(&self, kept: impl Fn(GroupId) -> bool) {
-        let mut fetches = locked(&self.fetches);
+        let mut fetches = self.fetches.lock();
         fetches
             .iter_mut()
             .filter(|(group, _)| !kept(**group))
@@ -92,14 +93,16 @@ impl SnapshotManager {
         group: GroupId,
         damaged: Vec<(LogId, Range<Offset>)>,
     ) -> Result<Option<Repair>, ReplicaError> {
-        let Some(Open { engine, transport: Some(transport), .. }) = self.files() else { return Ok(None) };
+        let Some(SnapshotResources { engine, transport: Some(transport), .. }) = self.files() else {
+            return Ok(None);
+        };
         let newest = engine.load_checkpoint(group)?;
         let at_least = newest.map_or(RaftIndex::ZERO, |loaded| loaded.newest.applied.index);
         drop(engine);
 
         let offer = self.wait_for_newest(transport.as_ref(), group, at_least).await?;
         let staging_lock = {
-            let mut fetches = locked(&self.fetches);
+            let mut fetches = self.fetches.lock();
             let fetch = fetches.entry(group).or_default();
             if fetch.wanted.is_some() || fetch.pinned.is_some() {
                 return Ok(None);
@@ -115,7 +118,7 @@ impl SnapshotManager {
         }
 
         let Some((staged, pin)) = staged? else { return Ok(None) };
-        let FetchSnapshot { snapshot, digest, from, .. } = offer;
+        let SnapshotFetch { snapshot, digest, from, .. } = offer;
         let fetched_bytes = staged.fetched_bytes;
         tracing::info!(%group, %snapshot, fetched_bytes, "staged segments for a repair");
         let staging_lock = Arc::clone(&staging_lock);
@@ -129,7 +132,7 @@ impl SnapshotManager {
         transport: &dyn Network,
         group: GroupId,
         at_least: RaftIndex,
-    ) -> Result<FetchSnapshot, ReplicaError> {
+    ) -> Result<SnapshotFetch, ReplicaError> {
         let mut waited = Duration::ZERO;
         loop {
             let offer = self.ask_for_newest(transport, group, at_least).await;
@@ -148,7 +151,7 @@ impl SnapshotManager {
         transport: &dyn Network,
         group: GroupId,
         at_least: RaftIndex,
-    ) -> Result<FetchSnapshot, ReplicaError> {
+    ) -> Result<SnapshotFetch, ReplicaError> {
         let nobody = SnapshotError::Unavailable { group, reason: "no other node is connected" };
         let mut last = nobody.into();
         let mut peers = transport.connected();
@@ -169,13 +172,13 @@ impl SnapshotManager {
     pub(in crate::runtime) async fn put_repair(&self, staged: &Repair) -> Result<(), ReplicaError> {
         let Repair { group, snapshot, digest, from, damaged, staging_lock, .. } = staged;
         let _guard = staging_lock.lock().await;
-        let Open { engine, .. } = self.files().ok_or(ReplicaError::Stopping)?;
+        let SnapshotResources { engine, .. } = self.files().ok_or(ReplicaError::Stopping)?;
         let before = logs_named(&engine, *group);
         let _pin = super::splits::keep_files(&engine, *group, *digest)?;
         let checkpoint =
             repair(&engine, *group, *snapshot, *digest).map_err(|error| self.end_if_fatal(error))?;
         remove_deleted(&engine, &checkpoint, &before);
-        locked(&self.fetches).entry(*group).or_default().failed_repairs = 0;
+        self.fetches.lock().entry(*group).or_default().failed_repairs = 0;
         self.metrics.snapshots_installed.inc();
         for (log, records) in damaged.iter().take(RANGES_SHOWN) {
             tracing::info!(%log, from = %records.start, to = %records.end, node = %from, "repaired damaged records");
@@ -193,7 +196,7 @@ async fn newest_of(
     from: NodeId,
     group: GroupId,
     at_least: RaftIndex,
-) -> Result<FetchSnapshot, ReplicaError> {
+) -> Result<SnapshotFetch, ReplicaError> {
     let request = SnapshotRequest { group, digest: at_least.get(), part: SnapshotPart::Newest }.encode();
     let bytes = fetch_whole(transport, from, request).await?;
     let unusable = |fault| SnapshotError::Manifest { group, digest: digest(&bytes), fault };
@@ -205,7 +208,7 @@ async fn newest_of(
     let manifest_bytes = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
     let snapshot = manifest.snapshot;
     let digest = digest(&bytes);
-    Ok(FetchSnapshot { group, from, snapshot, digest, manifest_bytes })
+    Ok(SnapshotFetch { group, from, snapshot, digest, manifest_bytes })
 }
 
 /// Fetches an object that is at most as long as a manifest.

@@ -1,14 +1,16 @@
-//! Decides whether the disk has space for a fetch.
+//! Decides whether the disk has space to fetch a snapshot.
 //!
-//! A replica that is behind learns trims and deletions only from its snapshot, so it needs that most when its disk is full.
-//! If little space would remain, it first drops the records that the snapshot has made obsolete. Then it may take all that does
-//! not exhaust the disk, also a part of the disk reserve. A repair frees nothing, so it takes only ample space.
+//! A replica that is behind learns trims and deletions only from its snapshot, so it needs the snapshot most
+//! when its disk is full. If little space would remain, the replica first drops the records that the snapshot
+//! has made obsolete. Then the fetch may even take a part of the disk reserve, which a node keeps for a full
+//! disk. It must leave the last part of that reserve. A repair frees nothing, so it runs only if the disk has
+//! ample space.
 //!
 //! Not here: how records are dropped (`tidelog_consensus::snapshot`).
 
 use std::collections::BTreeSet;
 
-use tidelog_consensus::core::FetchSnapshot;
+use tidelog_consensus::core::SnapshotFetch;
 use tidelog_consensus::snapshot::{SnapshotError, remove_obsolete, staged_checkpoint};
 use tidelog_engine::directory::DiskSpace;
 use tidelog_engine::replica::Engine;
@@ -23,7 +25,7 @@ const AMPLE_BYTES: u64 = 64 << 20;
 /// Succeeds if the fetch may write `needed` bytes. Its manifest must be staged.
 pub(super) fn find(
     engine: &Engine,
-    offer: &FetchSnapshot,
+    offer: &SnapshotFetch,
     purpose: &Purpose,
     needed: u64,
 ) -> Result<(), SnapshotError> {
@@ -53,7 +55,7 @@ fn measure(engine: &Engine) -> DiskSpace {
 
 /// The logs of this replica that the group has deleted before the snapshot. The snapshot also lacks the logs that a split has
 /// given to another group, and those that are newer than it.
-fn deleted_logs(engine: &Engine, offer: &FetchSnapshot) -> Result<Vec<LogId>, SnapshotError> {
+fn deleted_logs(engine: &Engine, offer: &SnapshotFetch) -> Result<Vec<LogId>, SnapshotError> {
     let Some(staged) = staged_checkpoint(engine, offer.group, offer.digest)? else { return Ok(Vec::new()) };
     let Ok(splits) = Splits::of_checkpoint(&staged.state) else { return Ok(Vec::new()) };
     let own = engine.load_checkpoint(offer.group).ok().flatten().map(|loaded| loaded.newest);

@@ -1,8 +1,10 @@
-//! No snapshot of a parent takes the records of its child from a node.
+//! A split gives some logs of a parent raft group to a new child group. So a snapshot of the parent from
+//! after the split lacks the logs of the child. Installing that snapshot must not take the child's records
+//! from a node.
 //!
-//! A snapshot from after a split lacks the logs of the child. The replicas that have committed the split are the majority with
-//! their records. So each of them applies the split first, and stores the first checkpoint of the child. Any other replica
-//! keeps the files that it has, until a snapshot of the child reuses them.
+//! The replicas that have committed the split are the majority that has these records. So each of these
+//! replicas applies the split first, and stores the first checkpoint of the child. Any other replica keeps
+//! the files that it has, until a snapshot of the child reuses them.
 
 use tidelog_consensus::core::Input;
 use tidelog_consensus::snapshot::{SnapshotError, staged_checkpoint};
@@ -11,13 +13,15 @@ use tidelog_engine::seeded;
 use tidelog_state::splits::{Splits, split_checkpoint, splits_in};
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
-use super::{Open, SnapshotManager};
+use super::{SnapshotManager, SnapshotResources};
 use crate::runtime::threads::apply_queue::ApplyInput;
 
 impl SnapshotManager {
     /// Fails if the staged snapshot with this digest would skip a split in the raft log. The replica then applies that split.
     pub(in crate::runtime) fn check_splits(&self, group: GroupId, digest: u64) -> Result<(), SnapshotError> {
-        let Some(Open { engine, raft_log, .. }) = self.files().filter(|_| group != GroupId::META) else {
+        let Some(SnapshotResources { engine, raft_log, .. }) =
+            self.files().filter(|_| group != GroupId::META)
+        else {
             return Ok(());
         };
         // The installation reports a manifest that is lost or invalid.

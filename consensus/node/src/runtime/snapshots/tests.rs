@@ -27,14 +27,14 @@ struct Fixture {
     machines: Machines,
     raft_log: Arc<dyn RaftLog>,
     inbox: Arc<Inbox>,
-    apply: Arc<ApplyBox>,
+    apply: Arc<ApplyQueue>,
     snapshots: Arc<SnapshotManager>,
 }
 
 /// Snapshot metadata from another node.
-fn offered() -> FetchSnapshot {
+fn offered() -> SnapshotFetch {
     let snapshot = EntryId { index: RaftIndex(90), term: Term(4) };
-    FetchSnapshot { group: GROUP, from: NodeId(1), snapshot, digest: 7, manifest_bytes: 100 }
+    SnapshotFetch { group: GROUP, from: NodeId(1), snapshot, digest: 7, manifest_bytes: 100 }
 }
 
 impl Fixture {
@@ -47,14 +47,14 @@ impl Fixture {
         let raft_log: Arc<dyn RaftLog> =
             Arc::new(SimLog::open(disk.storage(), Path::new("/data/raft"), options).unwrap());
         let inbox = Arc::new(Inbox::new(executor()));
-        let apply = Arc::new(ApplyBox::new());
+        let apply = Arc::new(ApplyQueue::new());
         let wiring = SnapshotWiring {
             inbox: Arc::clone(&inbox),
             apply: Arc::clone(&apply),
             metrics: Arc::default(),
             executor: executor(),
             clock: Arc::new(SystemClock::default()),
-            fatal: Fatal::new(|message| panic!("fatal: {message}")),
+            fatal: FatalHook::new(|message| panic!("fatal: {message}")),
         };
         let snapshots = SnapshotManager::new(engine, Arc::clone(&raft_log), wiring);
         Self { disk, machines, raft_log, inbox, apply, snapshots }
@@ -79,7 +79,7 @@ impl Fixture {
     }
 
     async fn settled(&self) {
-        let tasks = std::mem::take(&mut *locked(&self.snapshots.tasks));
+        let tasks = std::mem::take(&mut *self.snapshots.tasks.lock());
         for task in tasks {
             tokio::time::timeout(TIMEOUT, task).await.expect("the task ends").unwrap();
         }
@@ -193,7 +193,7 @@ async fn files_that_an_installation_or_a_fetch_needs_are_kept() {
     marked.raft_log.write(&[write], true).unwrap();
 
     let wanted = Fixture::with_staged();
-    locked(&wanted.snapshots.fetches).entry(GROUP).or_default().wanted = Some(offered());
+    wanted.snapshots.fetches.lock().entry(GROUP).or_default().wanted = Some(offered());
     for fixture in [&marked, &wanted] {
         for minutes in 0..60 {
             fixture.at(minutes * 60).await;
@@ -222,10 +222,10 @@ async fn only_errors_that_leave_the_disk_unknown_end_the_process() {
         Arc::new(SimLog::open(disk.storage(), Path::new("/data/raft"), SimLogOptions::default()).unwrap());
     let ended: Arc<Mutex<Vec<String>>> = Arc::default();
     let says = Arc::clone(&ended);
-    let fatal = Fatal::new(move |message| says.lock().unwrap().push(message.to_owned()));
+    let fatal = FatalHook::new(move |message| says.lock().push(message.to_owned()));
     let wiring = SnapshotWiring {
         inbox: Arc::new(Inbox::new(executor())),
-        apply: Arc::new(ApplyBox::new()),
+        apply: Arc::new(ApplyQueue::new()),
         metrics: Arc::default(),
         executor: executor(),
         clock: Arc::new(SystemClock::default()),
@@ -245,10 +245,10 @@ async fn only_errors_that_leave_the_disk_unknown_end_the_process() {
         path: path.clone(),
         source: Error::other("full"),
     }));
-    assert!(ended.lock().unwrap().is_empty());
+    assert!(ended.lock().is_empty());
 
     let unsynced = snapshots
         .end_if_fatal(SnapshotError::SyncFailed { path: path.clone(), source: Error::other("gone") });
     let unwritten = snapshots.end_if_fatal(SnapshotError::RaftLog(refused()));
-    assert_eq!(*ended.lock().unwrap(), [unsynced.to_string(), unwritten.to_string()]);
+    assert_eq!(*ended.lock(), [unsynced.to_string(), unwritten.to_string()]);
 }

@@ -1,13 +1,14 @@
-//! Prepares the data directory before its content is used. Checks that the directory belongs to
-//! this node and has the configured raft volume, formats a new one, or gives it a new incarnation.
+//! A node must not run on the data directory of another node, or with the wrong raft volume (the separate
+//! directory of its raft log). This module checks both before the content is used. It also formats a new
+//! directory, or gives a directory a new incarnation: the random id by which the cluster knows the directory.
 //!
-//! A directory needs a **new incarnation** if it is an old copy, was wiped, or is given up. Then
-//! its votes and entries cannot be trusted. A crash does no harm, because this is the order:
-//! 1. The raft log and the votes file move to quarantine. From then on, no replica of the old
-//!    incarnation can start. The checkpoints of the meta group move too, because their catalogue is
-//!    that of the old incarnation. If everything is given up, all checkpoints and logs follow.
-//!    Otherwise they stay, and snapshots reuse them.
-//! 2. The directory gets its new incarnation. What other nodes know about the old one no longer
+//! A directory needs a **new incarnation** if it is an old copy, was wiped, or is given up. Then its votes
+//! and entries cannot be trusted. A crash does no harm, because this is the order:
+//! 1. The raft log and the votes file move to quarantine. From then on, no replica of the old incarnation can
+//!    start. The checkpoints of the meta group (the raft group that replicates the cluster's metadata) move
+//!    too, because their catalogue belongs to the old incarnation. If everything is given up, all checkpoints
+//!    and logs follow. Otherwise they stay, and snapshots reuse them.
+//! 2. The directory gets its new incarnation. What other nodes know about the old incarnation no longer
 //!    applies to this node.
 //!
 //! Not here: the content of the directory (`super::recover`), and the request to join again
@@ -23,7 +24,7 @@ use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{Storage, parent};
 use tidelog_wire::ids::{GroupId, Incarnation};
 
-use crate::runtime::config::{GivenUp, NodeConfig, Start, StartError};
+use crate::runtime::config::{DiscardedState, NodeConfig, Start, StartError};
 
 /// The options with which a node opens its engine.
 pub(super) fn engine_options(config: &NodeConfig) -> Options {
@@ -92,19 +93,19 @@ fn format(config: &NodeConfig) -> Result<(), StartError> {
 fn renew(
     config: &NodeConfig,
     before: Incarnation,
-    given_up: GivenUp,
+    given_up: DiscardedState,
     notes: &mut Vec<String>,
 ) -> Result<(), StartError> {
     let meta = format!("checkpoints/{}", GroupId::META);
     let names: &[&str] = match given_up {
-        GivenUp::Nothing => return Ok(()),
-        GivenUp::Promises => &[raft_volume::LOG, "votes", &meta],
-        GivenUp::Everything => &[raft_volume::LOG, "votes", "checkpoints", "logs"],
+        DiscardedState::Nothing => return Ok(()),
+        DiscardedState::Promises => &[raft_volume::LOG, "votes", &meta],
+        DiscardedState::Everything => &[raft_volume::LOG, "votes", "checkpoints", "logs"],
     };
     let incarnation = config.incarnation;
     let mut options = engine_options(config);
 
-    if given_up == GivenUp::Everything {
+    if given_up == DiscardedState::Everything {
         // Nobody has checked that the cluster has these records.
         options.quarantine = quarantine::Limits::PERMANENT;
     }

@@ -1,17 +1,22 @@
-//! Decides what a start does if it cannot read the raft log. One table maps the part that was read,
-//! and the result, to a verdict:
+//! A node must start even if its raft log is damaged, but must not give up data because of an error that may
+//! pass. One table decides what a start does, from the part of the raft log that was read and the result:
 //!
-//! - If a summary follows the damage, the raft log begins after it. The older part moves to quarantine.
-//! - Any other damaged raft log moves to quarantine as a whole, and the node opens an empty one. In both
+//! - If a *summary* follows the damage, the raft log begins after the damage. A summary is a batch in the
+//!   raft log that repeats the votes and other values of all raft groups. The older part moves to quarantine,
+//!   a directory that keeps what recovery removes.
+//! - Any other damaged raft log moves to quarantine as a whole, and the node opens an empty raft log. In both
 //!   cases the votes file and the checkpoints then show which replicas have lost votes or entries.
-//! - If only the data of one group cannot be read, only the replica of that group does not start.
-//! - If a bad block keeps the raft log closed, nothing is changed, because the error may pass and may have hit all nodes.
-//!   The node runs without replicas, like one that has lost its raft log. So it gives up its files only after each group
-//!   has confirmed a majority without it. If the raft log opens before that, the node restarts with it.
-//! - If the disk refuses anything else, or no other node votes, nothing is changed and the node does not start. That
-//!   is no damage, and the next start may succeed.
+//! - If only the data of one raft group cannot be read, only the replica of that group does not start.
+//! - If a bad block keeps the raft log closed, nothing is changed, because the error may pass and may have
+//!   hit all nodes. The node runs without replicas, like a node that has lost its raft log. So it gives up
+//!   its files only after each group has confirmed a majority without it. If the raft log opens before that,
+//!   the node restarts with it.
+//! - If a bad block keeps the raft log closed and no other node votes in the meta group (the raft group that
+//!   replicates the cluster's metadata), or if the disk refuses anything else, nothing is changed and the
+//!   node does not start. That is no damage, and the next start may succeed.
 //!
-//! On a full disk, opening the raft log uses the space of the disk reserve.
+//! On a full disk, opening the raft log uses the disk reserve, which is the space that a node keeps for that
+//! case.
 //!
 //! Each combination matches exactly one row, and each row has a test. `docs/design/recovery.md` shows the
 //! same rows.
@@ -22,12 +27,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::raft_log::{
-    EngineLogOptions, GroupLog, RaftLog, RaftLogError, Resolved, UnreadableLog, begin_after_damage,
+    EngineLogOptions, GroupLog, RaftLog, RaftLogError, ResolvingLog, UnreadableLog, begin_after_damage,
 };
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::GroupId;
 
-use crate::runtime::config::{GivenUp, NodeConfig, Reformat, StartError};
+use crate::runtime::config::{DiscardedState, NodeConfig, Reformat, StartError};
 use crate::runtime::fatal::TimedSyncs;
 use crate::runtime::handle::NodeHandle;
 
@@ -45,18 +50,19 @@ pub(super) enum Part {
 
 /// The result of reading it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum ReadOutcome {
     /// The data is valid.
     Read,
     /// The data is damaged.
     Damaged,
     /// A bad block keeps the raft log closed, and other nodes vote in the meta group.
     Unreadable,
-    /// The same on a node that no other one can help, or the operating system refused something else.
+    /// A bad block keeps the raft log closed and no other node votes, or the operating system refused
+    /// something else.
     Refused,
 }
 
-impl Seen {
+impl ReadOutcome {
     const fn of(error: &RaftLogError) -> Self {
         match error {
             RaftLogError::Damaged { .. } => Self::Damaged,
@@ -93,7 +99,7 @@ pub(super) struct Row {
     /// The parts that it matches.
     pub(super) parts: &'static [Part],
     /// The results that it matches.
-    pub(super) seen: &'static [Seen],
+    pub(super) seen: &'static [ReadOutcome],
     /// What the start does.
     pub(super) verdict: RaftLogAction,
 }
@@ -103,37 +109,37 @@ pub(super) const TABLE: &[Row] = &[
     Row {
         name: "raft_log_read",
         parts: &[Part::Whole, Part::OneGroup],
-        seen: &[Seen::Read],
+        seen: &[ReadOutcome::Read],
         verdict: RaftLogAction::Use,
     },
     Row {
         name: "raft_log_damaged",
         parts: &[Part::Whole],
-        seen: &[Seen::Damaged],
+        seen: &[ReadOutcome::Damaged],
         verdict: RaftLogAction::Quarantine,
     },
     Row {
         name: "raft_log_unreadable",
         parts: &[Part::Whole, Part::OneGroup],
-        seen: &[Seen::Unreadable],
+        seen: &[ReadOutcome::Unreadable],
         verdict: RaftLogAction::Wait,
     },
     Row {
         name: "raft_log_refused",
         parts: &[Part::Whole],
-        seen: &[Seen::Refused],
+        seen: &[ReadOutcome::Refused],
         verdict: RaftLogAction::Refuse,
     },
     Row {
         name: "raft_log_of_a_group_lost",
         parts: &[Part::OneGroup],
-        seen: &[Seen::Damaged, Seen::Refused],
+        seen: &[ReadOutcome::Damaged, ReadOutcome::Refused],
         verdict: RaftLogAction::Halt,
     },
 ];
 
 impl Row {
-    fn holds(&self, part: Part, seen: Seen) -> bool {
+    fn holds(&self, part: Part, seen: ReadOutcome) -> bool {
         self.parts.contains(&part) && self.seen.contains(&seen)
     }
 }
@@ -145,7 +151,7 @@ const HOLE: Row = Row { name: "none", parts: &[], seen: &[], verdict: RaftLogAct
 ///
 /// # Panics
 /// If no row matches, which a test excludes.
-pub(super) fn decide(part: Part, seen: Seen) -> &'static Row {
+pub(super) fn decide(part: Part, seen: ReadOutcome) -> &'static Row {
     let found = TABLE.iter().find(|row| row.holds(part, seen));
     assert!(found.is_some(), "no row for {part:?}, {seen:?}");
     found.unwrap_or(&HOLE)
@@ -164,7 +170,7 @@ fn attempt(config: &NodeConfig, engine: &Engine) -> Result<Arc<dyn RaftLog>, Raf
         (config.open_raft_log)(Arc::clone(engine.storage()), &dir, options, policy)
     };
     let stored = engine.with_raft_reserve(open, |error| matches!(error, RaftLogError::Full { .. }))?;
-    Ok(Arc::new(Resolved::new(stored, Arc::clone(engine.storage()), engine.dir())))
+    Ok(Arc::new(ResolvingLog::new(stored, Arc::clone(engine.storage()), engine.dir())))
 }
 
 /// Opens the raft log of the node.
@@ -177,9 +183,10 @@ pub(super) fn open(
         Ok(log) => return Ok(log),
         Err(error) => error,
     };
-    let seen = match Seen::of(&error) {
-        Seen::Unreadable if !has_other_voters(engine) => Seen::Refused,
-        seen @ (Seen::Read | Seen::Damaged | Seen::Unreadable | Seen::Refused) => seen,
+    let seen = match ReadOutcome::of(&error) {
+        ReadOutcome::Unreadable if !has_other_voters(engine) => ReadOutcome::Refused,
+        seen
+        @ (ReadOutcome::Read | ReadOutcome::Damaged | ReadOutcome::Unreadable | ReadOutcome::Refused) => seen,
     };
     let row = decide(Part::Whole, seen);
 
@@ -215,7 +222,7 @@ pub(super) async fn restart_when_readable(node: NodeHandle, config: NodeConfig) 
         // A start keeps what it can of a damaged raft log.
         if matches!(attempted, Ok(Ok(()) | Err(RaftLogError::Damaged { .. }))) {
             let why = "the disk reads the raft log again".to_owned();
-            return node.demand(Reformat { given_up: GivenUp::Nothing, why });
+            return node.demand(Reformat { given_up: DiscardedState::Nothing, why });
         }
         pause = pause.saturating_mul(2).min(RETRY_PAUSE.1);
     }
@@ -251,7 +258,7 @@ fn quarantine(
 /// Reads the raft log of one group. After an error, the replica of the group does not start.
 pub(super) fn load(raft_log: &dyn RaftLog, group: GroupId) -> Result<GroupLog, RaftLogError> {
     raft_log.load(group).inspect_err(|error| {
-        let row = decide(Part::OneGroup, Seen::of(error));
+        let row = decide(Part::OneGroup, ReadOutcome::of(error));
         tracing::warn!(row = row.name, %group, "cannot read the raft log of a group: {error}");
     })
 }

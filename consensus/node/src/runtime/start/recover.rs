@@ -1,33 +1,36 @@
-//! Recovers the state of a node from its data directory: identity, engine, raft log, and each
-//! replica that has lost nothing.
+//! Recovers the state of a node from its data directory: identity, engine, raft log and replicas. A replica
+//! that has forgotten a vote or an entry could break raft's guarantees, so only replicas that have lost
+//! nothing may run.
 //!
-//! The raft log shows which replicas there are. It names this node's replica of each group, in the
-//! batch that cleared the data of the previous one. So there are four cases for a group:
-//! - **The raft log names a replica that is a member in the checkpoint.** The replica continues,
-//!   unless the core finds evidence of a loss. Damaged entries are repaired first (`crate::entry_repair`).
-//! - **The raft log names a replica that is not in the checkpoint.** The replica is blank and gets
-//!   a snapshot, which can reuse existing files. If it is an initial member of the group and a
-//!   crash prevented its first checkpoint, it writes that checkpoint now.
-//! - **The raft log names a replica, and the rest of its data cannot be read.** This replica is
-//!   lost, and the cluster replaces it. The other groups are not affected, because their data was
-//!   read.
-//! - **The raft log names no replica, but the checkpoint has one on this node.** The raft log was
-//!   lost or moved to quarantine. So votes and entries of any replica may be lost, and **none** of
-//!   this node starts. The directory needs a new incarnation (`directory`). It gets one as soon as
-//!   an answer shows that a majority of each of its groups runs without this node
-//!   (`crate::runtime::cluster::registration_step`). A single node stays readable up to its
+//! The raft log shows which replicas there are. It names this node's replica of each raft group, in the batch
+//! that cleared the data of the previous replica. So there are four cases for a group:
+//! - **The raft log names a replica that is a member in the checkpoint.** The replica continues, unless the
+//!   core finds evidence of a loss. Damaged entries are repaired first (`crate::entry_repair`).
+//! - **The raft log names a replica that is not in the checkpoint.** The replica has no data yet and gets a
+//!   snapshot, which can reuse existing files. If it is an initial member of the group and a crash prevented
+//!   its first checkpoint, it writes that checkpoint now.
+//! - **The raft log names a replica, and the rest of its data cannot be read.** This replica is lost, and the
+//!   cluster replaces it. The other groups are not affected, because their data was read.
+//! - **The raft log names no replica, but the checkpoint has one on this node.** The raft log was lost or
+//!   moved to quarantine. So votes and entries of any replica may be lost, and **no** replica of this node
+//!   starts. The directory needs a new incarnation (`directory`): a new random id, with which the node joins
+//!   again. The directory gets it as soon as an answer shows that a majority of each of its groups runs
+//!   without this node (`crate::runtime::cluster::registration_step`). A single node stays readable up to its
 //!   checkpoints.
 //!
 //! There are five special cases:
-//! - A bad block keeps the raft log closed. That counts as the last case above, but the logs stay closed too. The raft
-//!   log may be readable later, and its references need frames that opening could cut.
-//! - A split has left the checkpoint, and its replica has never voted. It starts once the catalogue has the group.
-//! - The directory has noted that it is retired. None of its replicas starts.
-//! - The catalogue lists another incarnation than that of the directory: the node has joined again.
-//!   Nothing of the older incarnation is started or served. Snapshots can reuse its files.
-//! - The directory was started before, and has not even the meta group any more. It gets a new
-//!   incarnation at once. It has nothing left to lose, and must not run a replica whose votes it no
-//!   longer knows. The exception is a directory that the founding rule knows to be empty.
+//! - A bad block keeps the raft log closed. That counts as the last case above, but the logs stay closed too.
+//!   The raft log may be readable later, and some of its entries may have their batches only in segments.
+//!   Opening a log could cut these batches.
+//! - A split of another group has left the checkpoint, and its replica has never voted. It starts once the
+//!   catalogue (the cluster's replicated metadata) has the group.
+//! - The directory has noted that the cluster has removed or replaced it. None of its replicas starts.
+//! - The catalogue lists another incarnation than that of the directory: the node has joined again. Nothing
+//!   of the older incarnation is started or served. Snapshots can reuse its files.
+//! - The directory was started before, and has lost even the meta group (the raft group that replicates the
+//!   catalogue). It gets a new incarnation at once. It has nothing left to lose, and must not run a replica
+//!   whose votes it no longer knows. The exception is a directory that has recorded that it never ran a
+//!   replica (`crate::runtime::founding`).
 //!
 //! Not here: whether the raft log continues a replica's checkpoint (`tidelog_consensus::core`).
 
@@ -39,7 +42,7 @@ use tidelog_consensus::core::{
     CheckpointFacts, CoreConfig, GroupStatus, HaltReason, Members, NodeCore, Remedy, ReplicaStart,
 };
 use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, RaftLogError, protect_references};
-use tidelog_consensus::votes::{Vote, Votes, VotesError, VotesFound};
+use tidelog_consensus::votes::{RecoveredVotes, Vote, Votes, VotesError};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::{Checkpoint, CheckpointError, Engine};
 use tidelog_engine::seeded;
@@ -53,8 +56,8 @@ use super::{directory, raft_log};
 use crate::entry_repair::{awaits_repair, closed_status};
 use crate::runtime::cluster::retirement;
 use crate::runtime::config::{NodeConfig, Start, StartError};
-use crate::runtime::founding::{self, Founding, Stage};
-use crate::runtime::replicas::beginning::{Beginning, Held};
+use crate::runtime::founding::{self, FoundingState, Stage};
+use crate::runtime::replicas::beginning::{ReplicaSetup, StoredGroup};
 use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::replicas::splits::keep_logs_of_children;
 use crate::runtime::snapshots::finish_installs;
@@ -75,7 +78,7 @@ const BY_FILES: &str = "; no other node has the group: stop the node and run \
                         the group's log files";
 
 /// The recovered state of a node.
-pub(super) struct Recovered {
+pub(super) struct RecoveredNode {
     pub(super) engine: Arc<Engine>,
     pub(super) identity: Identity,
     pub(super) raft_log: Arc<dyn RaftLog>,
@@ -89,7 +92,7 @@ pub(super) struct Recovered {
     /// Why the directory needs a new incarnation, if it does.
     pub(super) loss: Option<String>,
     pub(super) notes: Vec<String>,
-    pub(super) founding: Founding,
+    pub(super) founding: FoundingState,
 }
 
 /// What a start finds of one group.
@@ -108,7 +111,7 @@ pub(super) enum GroupStart {
     Nothing,
 }
 
-pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
+pub(super) fn recover(config: &NodeConfig) -> Result<RecoveredNode, StartError> {
     let mut notes = Vec::new();
     directory::prepare(config, &mut notes)?;
     let (engine, raft_log) = open(config, &mut notes)?;
@@ -174,7 +177,19 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     }
 
     let found = found.votes;
-    Ok(Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding })
+    Ok(RecoveredNode {
+        engine,
+        identity,
+        raft_log,
+        votes,
+        found,
+        machines,
+        core,
+        absent,
+        loss,
+        notes,
+        founding,
+    })
 }
 
 /// Opening the votes writes them again. On btrfs, that needs free space.
@@ -198,15 +213,15 @@ fn halt_all(
 fn begin_cluster(
     engine: &Engine,
     raft_log: &dyn RaftLog,
-    votes: &VotesFound,
+    votes: &RecoveredVotes,
     config: &NodeConfig,
-) -> Result<Founding, StartError> {
+) -> Result<FoundingState, StartError> {
     match &config.start {
-        Start::ByRule(plan) => return Ok(Founding::open(engine, raft_log, plan, config.data_groups)?),
+        Start::ByRule(plan) => return Ok(FoundingState::open(engine, raft_log, plan, config.data_groups)?),
         Start::Bootstrap { voters } => write_genesis(engine, raft_log, votes, voters, config)?,
         Start::Resume | Start::Join | Start::Rejoin { .. } => {}
     }
-    Ok(Founding::of_member())
+    Ok(FoundingState::of_member())
 }
 
 fn core(
@@ -277,7 +292,7 @@ fn groups(engine: &Engine, raft_log: &dyn RaftLog) -> Result<Vec<GroupId>, Start
 fn write_genesis(
     engine: &Engine,
     raft_log: &dyn RaftLog,
-    votes: &VotesFound,
+    votes: &RecoveredVotes,
     voters: &[NodeId],
     config: &NodeConfig,
 ) -> Result<(), StartError> {
@@ -313,7 +328,7 @@ pub(super) struct Disk<'a> {
     /// The raft log.
     pub raft_log: &'a dyn RaftLog,
     /// The votes file as found.
-    pub votes_file: &'a VotesFound,
+    pub votes_file: &'a RecoveredVotes,
     /// The identity of the node.
     pub identity: Identity,
 }
@@ -367,7 +382,7 @@ impl Disk<'_> {
                     machines,
                     group,
                     replica,
-                    Held { log, checkpoint: loaded.as_ref().map(CheckpointFacts::from), vote },
+                    StoredGroup { log, checkpoint: loaded.as_ref().map(CheckpointFacts::from), vote },
                 )
             }
             (None, Some(checkpoint)) if seeded!(RunLostReplica) => {
@@ -377,7 +392,7 @@ impl Disk<'_> {
                     machines,
                     group,
                     replica,
-                    Held { log, checkpoint: Some(CheckpointFacts::from(&checkpoint)), vote: None },
+                    StoredGroup { log, checkpoint: Some(CheckpointFacts::from(&checkpoint)), vote: None },
                 )
             }
             (None, Some(checkpoint)) => match checkpoint.members.replica_on(node) {
@@ -392,16 +407,23 @@ impl Disk<'_> {
 
     fn is_unstarted_child(&self, checkpoint: &Checkpoint, replica: ReplicaId) -> bool {
         let vote = self.votes_file.votes.get(&checkpoint.group).copied();
-        Held { checkpoint: Some(checkpoint.into()), vote, ..Held::default() }.is_unstarted_child(replica)
+        StoredGroup { checkpoint: Some(checkpoint.into()), vote, ..StoredGroup::default() }
+            .is_unstarted_child(replica)
     }
 
-    fn named(&self, machines: &mut Machines, group: GroupId, replica: ReplicaId, held: Held) -> GroupStart {
+    fn named(
+        &self,
+        machines: &mut Machines,
+        group: GroupId,
+        replica: ReplicaId,
+        held: StoredGroup,
+    ) -> GroupStart {
         let catalogue = machines.catalogue();
         let placement = catalogue.group(group);
         let is_listed = placement.is_some_and(|known| known.replicas.contains_key(&replica));
         // A first member that was removed before it stored anything has the same files as a new one.
         let genesis = catalogue.genesis_of(group, replica, self.identity.node).filter(|_| is_listed);
-        let Beginning { first, start, .. } = held.begin(group, replica, genesis);
+        let ReplicaSetup { first, start, .. } = held.begin(group, replica, genesis);
 
         if let Some(first) = first {
             if let Err(error) = self.engine.write_checkpoint(&first) {
@@ -556,7 +578,7 @@ impl Disk<'_> {
         GroupStart::Forgotten(
             replica,
             format!(
-                "E1125 group {group}: the raft log no longer names replica {replica}, so votes and \
+                "E1125 raft group {group}: the raft log no longer names replica {replica}, so votes and \
                  entries of the replica may be lost: {next}{opened}"
             ),
         )

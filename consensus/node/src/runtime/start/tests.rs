@@ -8,7 +8,7 @@ use std::sync::Arc;
 use raft::eraftpb::HardState;
 use tidelog_consensus::core::{CheckpointFacts, Members, ReplicaStart};
 use tidelog_consensus::raft_log::{GroupLog, GroupWrite, RaftLog, SimLog, SimLogOptions};
-use tidelog_consensus::votes::{Vote, VotesFound};
+use tidelog_consensus::votes::{RecoveredVotes, Vote};
 use tidelog_engine::defects::{Defect, assert_caught};
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{Engine, EntryId};
@@ -58,7 +58,7 @@ fn the_id_and_votes_of_a_removed_replica_are_no_evidence_of_a_loss() {
     let ended = GroupWrite { clear: true, replica: Some(replica), ..GroupWrite::new(group) };
     raft_log.write(&[ended], true).unwrap();
     let votes = BTreeMap::from([(group, Vote { group, replica, term: Term(4), vote: None })]);
-    let votes = VotesFound { votes, damage: Vec::new() };
+    let votes = RecoveredVotes { votes, damage: Vec::new() };
     let disk = Disk { engine: &engine, raft_log: &raft_log, votes_file: &votes, identity: engine.identity() };
     assert!(matches!(disk.find(&mut machines, group), GroupStart::Nothing));
 }
@@ -83,7 +83,7 @@ fn files_of_an_older_incarnation_are_no_evidence_against_the_new_one() {
     let raft_log = SimLog::open(sim.storage(), &data.join("raft"), SimLogOptions::default()).unwrap();
     let find = |engine: &Arc<Engine>| {
         let mut machines = Machines::open(Arc::clone(engine), &[]).unwrap();
-        let votes = VotesFound::default();
+        let votes = RecoveredVotes::default();
         let disk = Disk { engine, raft_log: &raft_log, votes_file: &votes, identity: engine.identity() };
         drop(disk.find(&mut machines, GroupId::META));
         disk.find(&mut machines, GROUP)
@@ -112,7 +112,7 @@ fn a_catalogue_that_cannot_be_opened_hides_no_loss() {
     drop(machines);
 
     let raft_log = SimLog::open(sim.storage(), Path::new("/data/raft"), SimLogOptions::default()).unwrap();
-    let votes = VotesFound::default();
+    let votes = RecoveredVotes::default();
     let disk = Disk { engine: &engine, raft_log: &raft_log, votes_file: &votes, identity: engine.identity() };
     let mut machines = Machines::open(Arc::clone(&engine), &[]).unwrap().knowing(0);
     for group in [GroupId::META, GROUP] {

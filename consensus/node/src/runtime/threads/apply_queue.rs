@@ -1,9 +1,9 @@
-//! The queue of apply. A thread that learns of committed entries applies them itself if that is
-//! quick. Otherwise the apply thread does it.
+//! The queue of apply. Waking another thread costs more than applying a few small entries. So a thread that
+//! learns of committed entries applies them itself if that is quick. Otherwise the apply thread applies them.
 //!
-//! Applying is quick if the entries are few, only append, and fit into existing segments, and if
-//! the disk is not suspected to be slow. Everything else may create files, sync or wait for the
-//! disk. The thread that learned of the entries may also read heartbeats, so it must not wait.
+//! Applying is quick if the entries are few, only append, and fit into existing segments, and if the disk is
+//! not suspected to be slow. Everything else may create files, sync or wait for the disk. The thread that
+//! learned of the entries may also read heartbeats, so it must not wait.
 //!
 //! The disk is suspected
 //! - while segments are being synced, because a write may then wait for the same pages,
@@ -12,21 +12,20 @@
 //!
 //! The apply thread trusts the disk again after it has worked for some rounds without a delay.
 //!
-//! Not here: how entries are applied (`super::apply_thread`), and the lock
-//! (`super::combining_queue`).
+//! Not here: how entries are applied (`super::apply_thread`), and the lock (`super::combining_queue`).
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tidelog_consensus::core::{ApplyTask, InstallSnapshot, WriteAhead};
-use tidelog_consensus::raft_log::WrittenAhead;
+use tidelog_consensus::core::{ApplyTask, SnapshotInstallation, WriteAheadRequest};
+use tidelog_consensus::raft_log::UnsyncedFrames;
 use tidelog_engine::replica::{Checkpoint, Pin};
-use tidelog_state::checkpoint::CheckpointDone;
+use tidelog_state::checkpoint::DurableCheckpoint;
 use tidelog_state::machine::ApplyError;
 use tidelog_wire::ids::{GroupId, LogId};
 use tokio::sync::oneshot;
 
-use super::combining_queue::{CombiningQueue, Worked, Worker};
+use super::combining_queue::{CombiningQueue, WorkOutcome, Worker};
 use crate::runtime::replicas::error::ReplicaError;
 
 /// Maximum bytes of entries that a thread other than the apply thread applies at once.
@@ -43,7 +42,7 @@ pub(in crate::runtime) enum ApplyInput {
     /// Whether this node leads the group.
     Leads { group: GroupId, here: bool },
     /// A checkpoint is durable, and the disk of the raft log has so many bytes to spare.
-    Checkpointed(CheckpointDone, u64),
+    Checkpointed(DurableCheckpoint, u64),
     /// A checkpoint could not be written. The older ones are still valid. A bug halts the replica.
     CheckpointFailed(GroupId, Option<Box<ApplyError>>),
     /// The raft log cannot delete old files until these groups have new checkpoints.
@@ -55,11 +54,11 @@ pub(in crate::runtime) enum ApplyInput {
     /// Stop (`true`) or allow (`false`) checkpoints of the group.
     HoldCheckpoints(GroupId, bool, oneshot::Sender<()>),
     /// Install a staged snapshot.
-    Install(InstallSnapshot),
+    Install(SnapshotInstallation),
     /// The result of installing the snapshot's files and checkpoint.
-    Installed(InstallSnapshot, Result<(), ReplicaError>),
+    Installed(SnapshotInstallation, Result<(), ReplicaError>),
     /// Restore the state machine of a group whose replica starts.
-    Open(Opening, oneshot::Sender<Result<(), ApplyError>>),
+    Open(OpenRequest, oneshot::Sender<Result<(), ApplyError>>),
     /// Close the state machine and the logs of a group. The answer lists these logs.
     Close(GroupId, oneshot::Sender<Vec<LogId>>),
     /// Take a last checkpoint of every group, then answer.
@@ -69,7 +68,7 @@ pub(in crate::runtime) enum ApplyInput {
 }
 
 /// A group whose state machine is restored.
-pub(in crate::runtime) struct Opening {
+pub(in crate::runtime) struct OpenRequest {
     pub(in crate::runtime) group: GroupId,
     /// The replica will not run, so no entry creates the logs again that its checkpoint lacks.
     pub(in crate::runtime) is_halted: bool,
@@ -78,17 +77,17 @@ pub(in crate::runtime) struct Opening {
 }
 
 /// Processes the inputs of apply.
-pub(super) trait Applier: Worker<ApplyInput, After = ()> + Send {
+pub(super) trait Applier: Worker<ApplyInput, Remainder = ()> + Send {
     /// Whether these entries only append, and fit into existing segments.
     fn is_quick(&self, task: &ApplyTask) -> bool;
 
     /// Writes the frames of large batches before their entries are committed.
-    fn write_ahead(&mut self, requests: &[WriteAhead]) -> WrittenAhead;
+    fn write_ahead(&mut self, requests: &[WriteAheadRequest]) -> UnsyncedFrames;
 }
 
 /// The inputs of apply, and the worker that processes them.
 #[derive(Debug)]
-pub(in crate::runtime) struct ApplyBox {
+pub(in crate::runtime) struct ApplyQueue {
     pub(super) queue: CombiningQueue<ApplyInput, Box<dyn Applier>>,
     /// Rounds until the disk is trusted again.
     slow_rounds: AtomicU32,
@@ -96,7 +95,7 @@ pub(in crate::runtime) struct ApplyBox {
     syncing: AtomicU32,
 }
 
-impl ApplyBox {
+impl ApplyQueue {
     pub(in crate::runtime) fn new() -> Self {
         // The limits are for offered items only. The core bounds the committed entries.
         Self { queue: CombiningQueue::new(0, 0), slow_rounds: AtomicU32::new(0), syncing: AtomicU32::new(0) }
@@ -108,7 +107,7 @@ impl ApplyBox {
         self.queue.call();
     }
 
-    /// Queues an input. Call [`ApplyBox::work_here`] once the core's lock is released.
+    /// Queues an input. Call [`ApplyQueue::work_here`] once the core's lock is released.
     pub(in crate::runtime) fn put(&self, input: ApplyInput) {
         self.queue.put(input);
     }
@@ -117,7 +116,7 @@ impl ApplyBox {
     pub(super) fn work_here(&self) {
         let worked =
             self.queue.work_if(ROUNDS_MAX, |thread, items| self.is_quick(thread.as_ref(), items), |()| {});
-        if worked == Worked::Left {
+        if worked == WorkOutcome::Left {
             self.queue.call();
         }
     }
@@ -137,7 +136,7 @@ impl ApplyBox {
     }
 
     /// Writes frames ahead on this thread. `None` while another thread applies.
-    pub(super) fn write_ahead(&self, requests: &[WriteAhead]) -> Option<WrittenAhead> {
+    pub(super) fn write_ahead(&self, requests: &[WriteAheadRequest]) -> Option<UnsyncedFrames> {
         self.queue.visit(|applier| applier.write_ahead(requests))
     }
 

@@ -1,20 +1,22 @@
-//! Apply: executes the committed entries of all groups, in order, on logs and catalogue.
+//! Apply: a committed raft entry has no effect until it is applied. This module executes the committed
+//! entries of all raft groups, in order, on the logs and the catalogue (the cluster's replicated metadata).
 //!
-//! 1. It applies the entries from the core, publishes the applied index, and sends each proposer
-//!    its outcome. It does not sync: the raft log is the durable copy until the next checkpoint. A busy node
-//!    writes many small frames of a log together ([`buffering`]), and applies several groups at once ([`parallel`]).
-//! 2. If a checkpoint of a group is due, the checkpointer syncs and writes it while apply
-//!    continues. A group has at most one running checkpoint.
-//! 3. After a change of the catalogue, the logs or the leaders, it proposes what brings its groups
-//!    closer to the catalogue's intent. It also expires producers of the logs that it leads, and frees
-//!    the disk space of removed records ([`proposing`]).
+//! 1. Apply executes the entries from the core, publishes the applied index, and sends each proposer its
+//!    outcome. Apply does not sync: the raft log is the durable copy until the next checkpoint. A busy node
+//!    writes many small frames of a log together ([`buffering`]), and applies several groups at once
+//!    ([`parallel`]).
+//! 2. If a checkpoint of a group is due, the checkpointer syncs and writes it while apply continues. A group
+//!    has at most one running checkpoint.
+//! 3. After a change of the catalogue, the logs or the leaders, apply proposes the commands that bring its
+//!    groups closer to what the catalogue intends, such as opening the logs of a new channel. It also expires
+//!    producers of the logs that it leads, and frees the disk space of removed records ([`proposing`]).
 //!
-//! If the disk is full, the group's entries wait and are retried, and another node should lead. So
-//! writes continue without an operator. After any other write error, the replica is halted, and the
-//! other groups continue.
+//! If the disk is full or no file descriptor is free, the group's entries wait and are retried, and another
+//! node should lead. So writes continue without an operator. After any other write error, the replica is
+//! halted (it stops taking part in its group), and the other groups continue.
 //!
-//! If a committed entry is not applied here, only the other replicas know its outcome. Its proposer
-//! gets an answer at once ([`Waiters::release`]), so it need not wait for its deadline.
+//! If a committed entry is not applied here, only the other replicas know its outcome. Its proposer gets an
+//! answer at once ([`Waiters::release`]), so it need not wait for its deadline.
 //!
 //! Not here: which thread applies (`super::apply_queue`), what entries mean (`tidelog_state::machine`), when
 //! a checkpoint is due (`super::checkpoint_pace`), and writing it (`super::checkpointer`).
@@ -24,28 +26,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use tidelog_consensus::core::{ApplyTask, Committed, Input, InstallSnapshot, Token, WriteAhead};
-use tidelog_consensus::raft_log::{STORED_BYTES_MAX, WrittenAhead};
+use tidelog_consensus::core::{
+    ApplyTask, CommittedEntry, Input, SnapshotInstallation, Token, WriteAheadRequest,
+};
+use tidelog_consensus::raft_log::{STORED_BYTES_MAX, UnsyncedFrames};
 use tidelog_engine::directory::Clock;
-use tidelog_state::checkpoint::CheckpointDone;
+use tidelog_state::checkpoint::DurableCheckpoint;
 use tidelog_state::command::MetaCommand;
 use tidelog_state::logs::Expiries;
-use tidelog_state::machine::{Applied, ApplyError, Machines};
+use tidelog_state::machine::{ApplyError, ApplyResult, Machines};
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId};
 use tidelog_wire::lengths::wide;
 use tokio::sync::{mpsc, oneshot};
 
-use buffering::{Buffering, Flushed};
+use buffering::{ApplyRateMeter, FlushOutcome};
 use removals::Removals;
 
-use super::apply_queue::{Applier, ApplyBox, ApplyInput, Opening, ROUNDS_MAX};
+use super::apply_queue::{Applier, ApplyInput, ApplyQueue, OpenRequest, ROUNDS_MAX};
 use super::checkpoint_pace::Pacer;
 use super::checkpointer::CheckpointerInput;
-use super::combining_queue::{Worked, Worker};
+use super::combining_queue::{WorkOutcome, Worker};
 use super::inbox::Inbox;
 use super::pool::Pool;
-use super::published::Published;
+use super::published::PublishedState;
 use super::waiters::Waiters;
 use crate::runtime::config::{NodeTuning, ParallelApply};
 use crate::runtime::executor::watchdog::failures::note_attempt;
@@ -64,11 +68,11 @@ const SLOW: Duration = Duration::from_millis(2);
 /// The state and the connections of apply.
 pub(in crate::runtime) struct ApplyThread {
     pub(in crate::runtime) machines: Machines,
-    pub(in crate::runtime) mailbox: Arc<ApplyBox>,
+    pub(in crate::runtime) mailbox: Arc<ApplyQueue>,
     pub(in crate::runtime) raft: Arc<Inbox>,
     pub(in crate::runtime) checkpointer: Sender<CheckpointerInput>,
     pub(in crate::runtime) waiters: Arc<Waiters>,
-    pub(in crate::runtime) published: Arc<Published>,
+    pub(in crate::runtime) published: Arc<PublishedState>,
     pub(in crate::runtime) clock: Arc<dyn Clock>,
     /// Sends reports to the meta group if another node leads it.
     pub(in crate::runtime) reports: mpsc::Sender<MetaCommand>,
@@ -84,12 +88,12 @@ pub(in crate::runtime) struct ApplyThread {
 pub(in crate::runtime) struct ApplyState {
     leading: BTreeSet<GroupId>,
     pacer: Pacer,
-    buffering: Buffering,
+    buffering: ApplyRateMeter,
     parallel: ParallelApply,
     /// A group takes an early checkpoint if a log can then write this many bytes ahead.
     worth_a_checkpoint: u64,
     /// Entries that do not fit on the disk now. The core bounds them.
-    stalled: BTreeMap<GroupId, Stalled>,
+    stalled: BTreeMap<GroupId, StalledGroup>,
     reconcile_due: bool,
     /// Proposals of `reconcile` without an answer, and the time when they were made.
     reconciling: BTreeSet<Token>,
@@ -99,7 +103,7 @@ pub(in crate::runtime) struct ApplyState {
     expiries: Expiries,
     removals: Removals,
     /// Snapshots that wait for a running checkpoint of their group, which could count as newer.
-    installs: BTreeMap<GroupId, InstallSnapshot>,
+    installs: BTreeMap<GroupId, SnapshotInstallation>,
     /// Groups that need a checkpoint even without new entries. One that has already begun does not count.
     renewals: BTreeSet<GroupId>,
     /// Groups that install a snapshot, and the requests to close them afterwards.
@@ -109,23 +113,23 @@ pub(in crate::runtime) struct ApplyState {
 }
 
 /// A group that waits for free disk space.
-struct Stalled {
-    entries: Vec<Committed>,
+struct StalledGroup {
+    entries: Vec<CommittedEntry>,
     again_at: Duration,
 }
 
 /// A task that its machine has applied.
-struct Executed {
-    applied: Applied,
+struct ExecutedTask {
+    applied: ApplyResult,
     /// The size of its entries.
     bytes: u64,
     /// Whether one of them [leaves several voters](leaves_several_voters).
     several: bool,
     /// The entries, for an observer.
-    observed: Option<Vec<Committed>>,
+    observed: Option<Vec<CommittedEntry>>,
 }
 
-impl Executed {
+impl ExecutedTask {
     fn by(machines: &mut Machines, task: ApplyTask, is_observed: bool) -> Self {
         let size = |entry: &raft::eraftpb::Entry| wide(entry.data.len().saturating_add(entry.context.len()));
         let bytes = task.entries.iter().map(|committed| size(&committed.entry)).sum();
@@ -139,7 +143,7 @@ impl ApplyState {
     pub(in crate::runtime) fn new(tuning: &NodeTuning, groups: &[GroupId], now: Duration) -> Self {
         Self {
             pacer: Pacer::new(tuning.checkpoints, groups, now),
-            buffering: Buffering::new(tuning.write_buffers, now),
+            buffering: ApplyRateMeter::new(tuning.write_buffers, now),
             parallel: tuning.apply,
             worth_a_checkpoint: (tuning.checkpoints.bytes / 2).max(1),
             expiries: Expiries::after(tuning.producer_expiry_delay),
@@ -150,7 +154,7 @@ impl ApplyState {
 
 /// The loop of the apply thread: processes the inputs that no other thread processes.
 pub(in crate::runtime) struct ApplyLoop {
-    mailbox: Arc<ApplyBox>,
+    mailbox: Arc<ApplyQueue>,
 }
 
 impl ApplyLoop {
@@ -171,8 +175,8 @@ impl NodeThread for ApplyLoop {
         // groups.
         self.mailbox.queue.put(ApplyInput::Round);
         let worked = self.mailbox.queue.work(ROUNDS_MAX, |()| {});
-        assert!(worked != Worked::Broken, "a thread panicked while it applied entries");
-        if worked == Worked::Left { NextStep::Now } else { NextStep::Within(IDLE_WAIT) }
+        assert!(worked != WorkOutcome::Broken, "a thread panicked while it applied entries");
+        if worked == WorkOutcome::Left { NextStep::Now } else { NextStep::Within(IDLE_WAIT) }
     }
 
     fn wait(&mut self, limit: Duration) -> bool {
@@ -192,8 +196,8 @@ impl Applier for ApplyThread {
         !self.state.stalled.contains_key(&task.group) && self.machines.is_quick(task)
     }
 
-    fn write_ahead(&mut self, requests: &[WriteAhead]) -> WrittenAhead {
-        let mut written = WrittenAhead::default();
+    fn write_ahead(&mut self, requests: &[WriteAheadRequest]) -> UnsyncedFrames {
+        let mut written = UnsyncedFrames::default();
         for request in requests {
             let space = self.machines.write_ahead(request, &mut written);
             // A start and a repair store all entries after the checkpoint in one write, whatever the pace is.
@@ -213,7 +217,7 @@ impl Applier for ApplyThread {
 }
 
 impl Worker<ApplyInput> for ApplyThread {
-    type After = ();
+    type Remainder = ();
 
     fn work(&mut self, inputs: &mut Vec<ApplyInput>) {
         let begun = self.clock.now();
@@ -310,8 +314,8 @@ impl ApplyThread {
         }
     }
 
-    fn open(&mut self, opening: Opening) -> Result<(), ApplyError> {
-        let Opening { group, is_halted, pin } = opening;
+    fn open(&mut self, opening: OpenRequest) -> Result<(), ApplyError> {
+        let OpenRequest { group, is_halted, pin } = opening;
         if is_halted && group != GroupId::META {
             // Otherwise the machine deletes these logs, which may be the only copy of their records.
             self.machines.forget(group);
@@ -369,14 +373,18 @@ impl ApplyThread {
 
     fn apply_now(&mut self, task: ApplyTask) {
         let group = task.group;
-        let executed = Executed::by(&mut self.machines, task, self.observer.is_some());
+        let executed = ExecutedTask::by(&mut self.machines, task, self.observer.is_some());
         self.report(group, executed);
     }
 
     /// Publishes the result of a task, and answers its proposers. Uses the machine of no other data group.
-    fn report(&mut self, group: GroupId, executed: Executed) {
-        let Executed { applied, bytes, several, observed } = executed;
+    fn report(&mut self, group: GroupId, executed: ExecutedTask) {
+        let ExecutedTask { applied, bytes, several, observed } = executed;
         self.state.buffering.applied(applied.outcomes.iter().map(|(_, outcome)| outcome.parts().len()).sum());
+        debug_assert!(
+            applied.stopped.is_some() || applied.rest.is_empty(),
+            "only an error leaves committed entries unapplied"
+        );
         self.bandwidth.applied(group, bytes);
         if let (Some(observer), Some(entries)) = (&self.observer, observed) {
             debug_assert!(applied.rest.len() <= entries.len(), "the rest is a part of the task");
@@ -449,7 +457,7 @@ impl ApplyThread {
     }
 
     /// Keeps entries until the disk has free space, and asks another node to lead.
-    fn stall(&mut self, group: GroupId, entries: Vec<Committed>, error: &ApplyError) {
+    fn stall(&mut self, group: GroupId, entries: Vec<CommittedEntry>, error: &ApplyError) {
         if !self.state.stalled.contains_key(&group) {
             tracing::error!(%group, "apply waits for disk space or a file descriptor: {error}");
             if self.state.leading.contains(&group) {
@@ -461,7 +469,7 @@ impl ApplyThread {
         }
 
         let again_at = self.clock.now().saturating_add(STALL_RETRY_INTERVAL);
-        self.state.stalled.insert(group, Stalled { entries, again_at });
+        self.state.stalled.insert(group, StalledGroup { entries, again_at });
     }
 
     /// Retries the stalled entries that are due.
@@ -495,7 +503,7 @@ impl ApplyThread {
         } else if !later.is_empty() {
             self.state.pacer.soon(group);
             let again_at = self.clock.now().saturating_add(STALL_RETRY_INTERVAL);
-            self.state.stalled.insert(group, Stalled { entries: later, again_at });
+            self.state.stalled.insert(group, StalledGroup { entries: later, again_at });
         }
     }
 
@@ -511,8 +519,13 @@ impl ApplyThread {
     /// Closes the group, then lets the checkpointer install the snapshot. That may move thousands
     /// of files, and the other groups continue meanwhile. The core sends no entries of this group
     /// until then.
-    fn install(&mut self, install: InstallSnapshot) {
+    fn install(&mut self, install: SnapshotInstallation) {
         let group = install.group;
+        debug_assert!(
+            !self.state.pacer.is_running(group),
+            "a snapshot is installed only after the running checkpoint of its raft group has ended"
+        );
+
         // The snapshot includes every entry that was committed here, and so the stalled ones.
         self.drop_stalled(group);
         self.state.pacer.remove(group);
@@ -521,7 +534,7 @@ impl ApplyThread {
         self.checkpointer.send(CheckpointerInput::Install(install)).unwrap_or_default();
     }
 
-    fn installed(&mut self, install: &InstallSnapshot, result: Result<(), ReplicaError>) {
+    fn installed(&mut self, install: &SnapshotInstallation, result: Result<(), ReplicaError>) {
         let group = install.group;
         let snapshot =
             tidelog_consensus::core::EntryId { index: install.mark.index, term: install.mark.term };
@@ -548,7 +561,7 @@ impl ApplyThread {
     /// Starts due checkpoints, and answers the request for the last ones once they are done.
     fn checkpoint(&mut self) {
         for group in self.state.pacer.due(self.clock.now()) {
-            if self.flush_buffers(group) == Flushed::NotYet {
+            if self.flush_buffers(group) == FlushOutcome::NotYet {
                 self.state.pacer.soon(group);
                 continue;
             }
@@ -584,7 +597,7 @@ impl ApplyThread {
         }
     }
 
-    fn checkpointed(&mut self, done: &CheckpointDone, spare_bytes: u64) {
+    fn checkpointed(&mut self, done: &DurableCheckpoint, spare_bytes: u64) {
         let removed = self.machines.checkpoint_done(done);
         note_attempt("deleting files", format_args!("raft group {}", done.group), removed.as_ref().err());
         if let Err(error) = removed {
@@ -605,7 +618,7 @@ fn answer<T>(asked: oneshot::Sender<T>, with: T) {
 }
 
 /// Whether the entry changes the members and leaves more than one voter.
-fn leaves_several_voters(committed: &Committed) -> bool {
+fn leaves_several_voters(committed: &CommittedEntry) -> bool {
     let members = committed.members.as_ref();
     members.is_some_and(|members| members.voters.len().saturating_add(members.outgoing.len()) > 1)
 }

@@ -1,12 +1,16 @@
-//! Gives the small appends that wait together one raft entry for each raft group, whichever connections they come from.
+//! Combines small appends that wait together into *bundles*: one raft entry for each raft group, whichever
+//! connections the appends come from.
 //!
-//! Each entry costs every replica about as much as the append of a small batch. So the bundler rewrites the inputs that the core
-//! is about to take. It never waits for more of them.
+//! Each entry costs every replica about as much as the append of a small batch. So the bundler rewrites the
+//! inputs that the core is about to take. The bundler never waits for more inputs.
 //!
-//! 1. Consecutive proposals of small appends form a round. Any other input ends the round, and so keeps its place.
-//! 2. A bundle has at most one batch for a log. The next batch of that log goes into a later bundle, so each log keeps its order.
-//! 3. A bundle gets a token of its own. The [`Waiters`] pass its answer on to the tokens of its appends. The core
-//!    forgets it once all callers have left.
+//! 1. Consecutive proposals of small appends form a round. Any other input ends the round, and so keeps its
+//!    place.
+//! 2. A bundle has at most one batch for a log. The next batch of that log goes into a later bundle, so each
+//!    log keeps its order.
+//! 3. A *token* identifies a proposal, so that its answer finds the caller. A bundle gets a token of its own,
+//!    and the [`Waiters`] pass its answer on to the tokens of its appends. The core forgets the bundle's
+//!    token once all callers have stopped waiting.
 //!
 //! ```text
 //! proposals for the logs    a b a c a b
@@ -15,7 +19,7 @@
 //!
 //! Not here: the format and the meaning of a bundle (`tidelog_state::command`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_consensus::core::{CoreLimits, Input, Proposal, Token};
@@ -116,6 +120,11 @@ impl Bundler {
         {
             return Input::Propose { group, token, entry: proposal };
         }
+
+        debug_assert!(
+            appends.iter().map(|one| one.append.log).collect::<BTreeSet<_>>().len() == appends.len(),
+            "a bundle has at most one batch for each log"
+        );
 
         let batches: Vec<&[u8]> = appends.iter().map(|one| &*one.proposal.data).collect();
         let bundle = Command::Bundle {

@@ -1,10 +1,14 @@
-//! Decides when a group takes its next checkpoint: after a number of bytes, after a time, on
-//! request, and once before a stop. A group never takes two checkpoints at once.
+//! A checkpoint costs syncs, but without checkpoints the raft log grows and a start takes long. This module
+//! decides when a raft group takes its next checkpoint.
 //!
-//! Before a stop, each group takes exactly one last checkpoint. Later entries are in the raft log,
-//! and a failed checkpoint is not retried. So a stop ends, no matter how fast entries arrive.
+//! A checkpoint is due after a number of bytes, after a time, on request, and once before a stop. A group
+//! never takes two checkpoints at once.
 //!
-//! Not here: the content of a checkpoint (`tidelog_state::checkpoint`), and writing it (`super::checkpointer`).
+//! Before a stop, each group takes exactly one last checkpoint. Later entries are in the raft log, and a
+//! failed checkpoint is not retried. So a stop ends, no matter how fast entries arrive.
+//!
+//! Not here: the content of a checkpoint (`tidelog_state::checkpoint`), and writing it
+//! (`super::checkpointer`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,6 +34,7 @@ impl Default for CheckpointPace {
     }
 }
 
+/// How close one raft group is to its next checkpoint.
 #[derive(Debug, Default)]
 struct Progress {
     bytes: u64,
@@ -109,6 +114,10 @@ impl Pacer {
     pub(in crate::runtime) fn due(&mut self, now: Duration) -> Vec<GroupId> {
         let mut due = Vec::new();
         for (group, progress) in &mut self.groups {
+            debug_assert!(
+                progress.held_until <= now.saturating_add(HELD_MAX),
+                "a hold on checkpoints expires, even if nobody releases it"
+            );
             let paced = progress.soon
                 || progress.bytes >= self.pace.bytes
                 || now.saturating_sub(progress.since) >= self.pace.interval;
@@ -125,6 +134,7 @@ impl Pacer {
     /// Records that a checkpoint of the group has started.
     pub(super) fn began(&mut self, group: GroupId) {
         if let Some(progress) = self.groups.get_mut(&group) {
+            debug_assert!(!progress.running, "a raft group never takes two checkpoints at once");
             progress.running = true;
         }
     }

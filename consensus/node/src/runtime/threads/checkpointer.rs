@@ -1,21 +1,25 @@
-//! The checkpointer: does the disk work that no append waits for.
+//! The checkpointer. Syncing segments and deleting files can take seconds, and no append should wait for
+//! that. So this thread does such disk work:
 //!
 //! - It syncs the segments that a checkpoint names, then writes the checkpoint.
-//! - It compacts the raft log as far as the core allows, and deletes old files of the raft log. If
-//!   entries of idle groups prevent that, it requests checkpoints of these groups.
+//! - It compacts the raft log as far as the core allows, and deletes old files of the raft log. If entries of
+//!   idle raft groups prevent that, it requests checkpoints of these groups.
 //! - It measures the free disk space.
-//! - It takes space back from the raft log if a checkpoint or a write buffer does not fit, or if a large dead letter would not. Removed
-//!   segments stay until two checkpoints are written, and `retention.finished` may wait for a letter.
-//! - Each second it checks that the data directory is still the one that was opened. If somebody
-//!   has deleted or moved it, the node ends, because its writes would be lost
-//!   (`tidelog_consensus::raft_log::NotInPlace`). It also ends if a file system takes no more writes.
+//! - It takes space back from the raft log if a checkpoint or a write buffer does not fit, or if a large dead
+//!   letter (the copy of a job that a work queue has given up) would not. These writes must succeed, because
+//!   they free space: removed segments stay until two checkpoints are written, and retention may keep a job
+//!   until its letter is stored.
+//! - Each second it checks that the data directory is still the directory that was opened. If somebody has
+//!   deleted or moved it, the node ends, because its writes would be lost
+//!   (`tidelog_consensus::raft_log::NotInPlace`). The node also ends if a file system takes no more writes.
 //!   Otherwise an idle node would count as a replica until its first write.
 //!
-//! A failed sync of a segment ends the process: the content on disk is unknown, and a second sync
-//! could report success although data was lost. After any other error only this checkpoint is
-//! missing. The older ones are still valid, and the raft log has all later entries.
+//! A failed sync of a segment ends the process: the content on disk is unknown, and a second sync could
+//! report success although data was lost. So does any other error that leaves the content on disk unknown. A
+//! broken invariant stops the replica. After the remaining errors, only this checkpoint is missing. The older
+//! checkpoints are still valid, and the raft log has all later entries.
 //!
-//! Not here: when to take a checkpoint (`super::apply_thread`), and how far to compact
+//! Not here: when to take a checkpoint (`super::checkpoint_pace`), and how far to compact
 //! (`tidelog_consensus::core`).
 
 use std::collections::BTreeMap;
@@ -25,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, TryRecvError};
-use tidelog_consensus::core::{Compaction, InstallSnapshot};
+use tidelog_consensus::core::{Compaction, SnapshotInstallation};
 use tidelog_consensus::raft_log::{NotInPlace, RaftLog, RaftLogError};
 use tidelog_consensus::transport::Fullness;
 use tidelog_engine::directory::raft_volume::RaftVolume;
@@ -38,13 +42,13 @@ use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::LogId;
 use tokio::sync::{oneshot, watch};
 
-use super::apply_queue::{ApplyBox, ApplyInput};
+use super::apply_queue::{ApplyInput, ApplyQueue};
 use crate::metrics::NodeMetrics;
 use crate::runtime::disk_forecast::DiskForecast;
 use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::executor::watchdog::note_progress;
 use crate::runtime::executor::{NextStep, NodeThread, wait_for_input};
-use crate::runtime::fatal::Fatal;
+use crate::runtime::fatal::FatalHook;
 use crate::runtime::full_disks::FullDisks;
 use crate::runtime::snapshots::SnapshotManager;
 
@@ -62,7 +66,7 @@ pub(in crate::runtime) enum CheckpointerInput {
     /// Write this checkpoint, durably.
     Checkpoint(Box<CheckpointJob>),
     /// Install a staged snapshot, after all earlier inputs. The group is closed.
-    Install(InstallSnapshot),
+    Install(SnapshotInstallation),
     /// Sync a log before the checkpoint of its group is due.
     Sync(EarlySync),
     /// Drop old entries of a group from the raft log.
@@ -97,7 +101,7 @@ enum DiskUnknown {
 pub(in crate::runtime) struct Checkpointer {
     /// At most one checkpoint and one compaction for each group, and one sync for each written MiB.
     pub(in crate::runtime) inputs: Receiver<CheckpointerInput>,
-    pub(in crate::runtime) apply: Arc<ApplyBox>,
+    pub(in crate::runtime) apply: Arc<ApplyQueue>,
     pub(in crate::runtime) raft_log: Arc<dyn RaftLog>,
     pub(in crate::runtime) engine: Arc<Engine>,
     pub(in crate::runtime) catalogue: watch::Receiver<Arc<Catalogue>>,
@@ -107,13 +111,13 @@ pub(in crate::runtime) struct Checkpointer {
     pub(in crate::runtime) snapshots: Arc<SnapshotManager>,
     pub(in crate::runtime) metrics: Arc<NodeMetrics>,
     pub(in crate::runtime) clock: Arc<dyn Clock>,
-    pub(in crate::runtime) fatal: Fatal,
-    pub(in crate::runtime) measured: Measured,
+    pub(in crate::runtime) fatal: FatalHook,
+    pub(in crate::runtime) measured: DiskMeasurements,
 }
 
 /// What the measurements of the disk remember.
 #[derive(Debug, Default)]
-pub(in crate::runtime) struct Measured {
+pub(in crate::runtime) struct DiskMeasurements {
     forecast: DiskForecast,
     /// When the sizes of all segments were last added up.
     walked_at: Option<Duration>,

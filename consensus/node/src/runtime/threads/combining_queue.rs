@@ -1,28 +1,28 @@
-//! A combining queue: the thread that adds an item also processes it, and the items of other
-//! threads.
+//! A combining queue: the thread that adds an item also processes it, and the items of other threads.
 //!
-//! Handing work to another thread costs more here than most of the work itself. So each queue has a
-//! worker behind a lock that no thread ever waits for:
+//! Handing work to another thread costs more here than most of the work itself. So each queue has a worker
+//! behind a lock that no thread ever waits for:
 //!
 //! 1. A thread puts its item into the queue, then tries the worker's lock.
-//! 2. If the lock is free, the thread takes all items, lets the worker process them, releases the
-//!    lock, and **checks the queue again**.
-//! 3. If the lock is taken, its holder will check the queue after releasing it. Nothing is left to do.
+//! 2. If the lock is free, the thread takes all items, lets the worker process them, releases the lock, and
+//!    **checks the queue again**.
+//! 3. If the lock is taken, its holder will check the queue after releasing the lock. So the first thread has
+//!    nothing more to do.
 //!
-//! Why no item is left behind: an item is in the queue before its thread tries the lock. If that
-//! fails, the holder's check comes after the release, so it finds the item. If the holder checked
-//! before the item arrived, it had already released the lock, so the attempt succeeds or meets a
-//! later holder. `tests/combining_queue.rs` runs these races in many thread orders.
+//! Why no item is left behind: an item is in the queue before its thread tries the lock. If that fails, the
+//! holder's check comes after the release, so it finds the item. If the holder checked before the item
+//! arrived, it had already released the lock, so the attempt succeeds or meets a later holder.
+//! `tests/cluster/combining_queue.rs` runs these races in many thread orders.
 //!
-//! A thread processes a bounded number of rounds. After that, or if it must not do the work itself, it
-//! wakes the queue's own thread, which waits in [`CombiningQueue::wait`].
+//! A thread processes a bounded number of rounds. After that, or if it must not do the work itself, it wakes
+//! the queue's own thread, which waits in [`CombiningQueue::wait`].
 //!
 //! [`CombiningQueue::offer`] is for requests from outside and refuses them beyond a limit.
-//! [`CombiningQueue::put`] is for answers between the node's threads, which the core bounds. Neither
+//! [`CombiningQueue::put`] is for answers between the node's threads, which the core bounds. Neither method
 //! ever waits.
 //!
-//! A worker that panicked leaves the lock poisoned: the queue then processes nothing, and its own
-//! thread notices.
+//! A worker that panicked leaves the lock poisoned: the queue then processes nothing, and its own thread
+//! notices.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ use super::locks::{Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 
 /// Why the queue refused an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotTaken {
+pub(crate) enum OfferRefusal {
     /// The queue is full.
     Full,
     /// The queue is closed.
@@ -40,17 +40,17 @@ pub(crate) enum NotTaken {
 /// Processes the items of a queue.
 pub(super) trait Worker<I> {
     /// The work that remains after the lock is released.
-    type After;
+    type Remainder;
 
     /// Processes all `items` and leaves the vector empty.
-    fn work(&mut self, items: &mut Vec<I>) -> Self::After;
+    fn work(&mut self, items: &mut Vec<I>) -> Self::Remainder;
 }
 
 /// So a queue need not name the type of its worker, which may hold other queues.
 impl<I, W: Worker<I> + ?Sized> Worker<I> for Box<W> {
-    type After = W::After;
+    type Remainder = W::Remainder;
 
-    fn work(&mut self, items: &mut Vec<I>) -> Self::After {
+    fn work(&mut self, items: &mut Vec<I>) -> Self::Remainder {
         W::work(self, items)
     }
 }
@@ -81,7 +81,7 @@ struct WorkerSlot<I, W> {
 
 /// The result of an attempt to work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Worked {
+pub(super) enum WorkOutcome {
     /// The queue is empty, or another thread is processing it.
     Done,
     /// The queue may still have items, or has no worker.
@@ -123,15 +123,15 @@ impl<I, W: Worker<I>> CombiningQueue<I, W> {
     }
 
     /// Adds `item`, unless a limit is reached. An item of any size fits if no other bytes wait.
-    pub(super) fn offer(&self, item: I, bytes: usize) -> Result<(), NotTaken> {
+    pub(super) fn offer(&self, item: I, bytes: usize) -> Result<(), OfferRefusal> {
         let mut queue = self.queue();
         if queue.closed {
-            return Err(NotTaken::Closed);
+            return Err(OfferRefusal::Closed);
         }
 
         let after = queue.bytes.saturating_add(bytes);
         if queue.items.len() >= self.items_max || queue.bytes > 0 && after > self.bytes_max {
-            return Err(NotTaken::Full);
+            return Err(OfferRefusal::Full);
         }
         queue.bytes = after;
         queue.items.push(item);
@@ -153,7 +153,7 @@ impl<I, W: Worker<I>> CombiningQueue<I, W> {
 
     /// Processes items until the queue is empty or another thread is processing it, for at most
     /// `rounds` rounds. Calls `after` whenever the lock is released.
-    pub(super) fn work(&self, rounds: u32, mut after: impl FnMut(W::After)) -> Worked {
+    pub(super) fn work(&self, rounds: u32, mut after: impl FnMut(W::Remainder)) -> WorkOutcome {
         self.work_if(rounds, |_, _| true, &mut after)
     }
 
@@ -163,29 +163,32 @@ impl<I, W: Worker<I>> CombiningQueue<I, W> {
         &self,
         rounds: u32,
         may: impl Fn(&W, &[I]) -> bool,
-        mut after: impl FnMut(W::After),
-    ) -> Worked {
+        mut after: impl FnMut(W::Remainder),
+    ) -> WorkOutcome {
         for _ in 0..rounds {
             let done = {
                 let mut slot = match self.worker.try_lock() {
                     Ok(slot) => slot,
-                    Err(TryLockError::WouldBlock) => return Worked::Done,
-                    Err(TryLockError::Poisoned(_)) => return Worked::Broken,
+                    Err(TryLockError::WouldBlock) => return WorkOutcome::Done,
+                    Err(TryLockError::Poisoned(_)) => return WorkOutcome::Broken,
                 };
-                let WorkerSlot { worker: Some(worker), spare } = &mut *slot else { return Worked::Left };
+                let WorkerSlot { worker: Some(worker), spare } = &mut *slot else { return WorkOutcome::Left };
                 if !self.take(spare, |items| may(worker, items)) {
-                    return Worked::Left;
+                    return WorkOutcome::Left;
                 }
-                (!spare.is_empty()).then(|| worker.work(spare))
+
+                let remainder = (!spare.is_empty()).then(|| worker.work(spare));
+                debug_assert!(spare.is_empty(), "a worker processes all items that it gets");
+                remainder
             };
             if let Some(done) = done {
                 after(done);
             }
             if self.queue().items.is_empty() {
-                return Worked::Done;
+                return WorkOutcome::Done;
             }
         }
-        Worked::Left
+        WorkOutcome::Left
     }
 
     /// Lets `visitor` use the worker, unless it is in use or missing. The queue's own thread processes the items that

@@ -1,22 +1,24 @@
-//! The effects of the core that are executed after its lock is released, and the way to other nodes.
+//! Some effects of the raft core take too long to run under its lock, or should wait until proposers have
+//! their answers. This file executes these effects after the lock is released. It also has the trait through
+//! which the core's messages reach other nodes.
 //!
 //! Not here: the other effects (`super::raft_thread`).
 
 use std::sync::Arc;
 
-use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Lane, Outgoing};
+use tidelog_consensus::core::{ExportRequest, Lane, OutgoingMessage, SnapshotFetch};
 use tidelog_consensus::transport::Pieces;
 use tidelog_wire::ids::{GroupId, NodeId};
 
-use super::apply_queue::ApplyBox;
-use super::writer_queue::ToWriter;
+use super::apply_queue::ApplyQueue;
+use super::writer_queue::WriterSender;
 use crate::runtime::executor::Executor;
 
 /// The work that remains after the core's lock is released.
-pub(super) struct Rest {
+pub(super) struct DeferredWork {
     /// Apply, if it got inputs.
-    pub(super) apply: Option<Arc<ApplyBox>>,
-    pub(super) last: Option<Last>,
+    pub(super) apply: Option<Arc<ApplyQueue>>,
+    pub(super) last: Option<FinalWork>,
 }
 
 /// Work that must wait until the runtime has run all tasks that are ready now, because callers wait
@@ -24,15 +26,15 @@ pub(super) struct Rest {
 /// processor from them.
 ///
 /// The work is done on drop. So it is done even if the task that owns it never runs.
-pub(super) struct Last {
+pub(super) struct FinalWork {
     /// Woken for new entries after the messages with the same entries were sent to the followers.
-    pub(super) writer: Option<ToWriter>,
+    pub(super) writer: Option<WriterSender>,
     /// Commit notices, sent to the followers after the proposers got their answers.
-    pub(super) notices: Vec<Outgoing>,
+    pub(super) notices: Vec<OutgoingMessage>,
     pub(super) peers: Arc<dyn Peers>,
 }
 
-impl Drop for Last {
+impl Drop for FinalWork {
     fn drop(&mut self) {
         if let Some(writer) = &self.writer {
             writer.wake();
@@ -42,7 +44,7 @@ impl Drop for Last {
 }
 
 /// Applies the new committed entries. Does the last work after all tasks that are ready now.
-pub(super) fn after(executor: &dyn Executor, rest: Rest) {
+pub(super) fn after(executor: &dyn Executor, rest: DeferredWork) {
     if let Some(apply) = rest.apply {
         apply.work_here();
     }
@@ -57,7 +59,7 @@ pub(super) fn after(executor: &dyn Executor, rest: Rest) {
     }
 }
 
-pub(super) fn send(peers: &dyn Peers, Outgoing { to, lane, group, message }: Outgoing) {
+pub(super) fn send(peers: &dyn Peers, OutgoingMessage { to, lane, group, message }: OutgoingMessage) {
     match Pieces::of(message) {
         Ok(message) => peers.send(to, lane, group, message),
         Err(error) => tracing::error!("a message could not be encoded: {error}; report this as a bug"),
@@ -69,7 +71,7 @@ pub(in crate::runtime) trait Peers: Send + Sync + 'static {
     /// Sends an encoded message.
     fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces);
     /// Starts to fetch a snapshot into staging. The raft thread gets the result.
-    fn fetch(&self, fetch: FetchSnapshot);
+    fn fetch(&self, fetch: SnapshotFetch);
     /// Releases what the fetch of the group holds, because its snapshot will not be installed.
     fn abandon(&self, group: GroupId);
     /// Starts to export the group's newest checkpoint, so that other nodes can fetch it.

@@ -1,7 +1,8 @@
-//! The queue of the core's inputs, and who processes it.
+//! The queue of the raft core's inputs. The core should see a burst of inputs at once, without a wake-up of
+//! another thread. So the sender of an input decides who processes the queue.
 //!
-//! A thread of the node that adds an input processes the queue at once. A task adds its input and
-//! schedules another task, which waits for the rest of a burst and then processes everything together.
+//! A thread of the node that adds an input processes the queue at once. A task adds its input and schedules
+//! another task, which waits for the rest of a burst and then processes everything together.
 //!
 //! Not here: the limits and races of such a queue (`super::combining_queue`).
 
@@ -11,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tidelog_consensus::core::{Input, Token};
 use tidelog_state::outcome::Outcome;
 
-use super::combining_queue::{CombiningQueue, NotTaken, Worked, Worker};
-use super::deferred::{Rest, after};
+use super::combining_queue::{CombiningQueue, OfferRefusal, WorkOutcome, Worker};
+use super::deferred::{DeferredWork, after};
 use super::waiters::Waiters;
 use crate::runtime::executor::Executor;
 
@@ -29,7 +30,7 @@ const BURST_PAUSES_MAX: u32 = 3;
 /// The inputs of the core, and the core that processes them.
 #[derive(Debug)]
 pub(in crate::runtime) struct Inbox {
-    pub(super) queue: CombiningQueue<Input, Box<dyn Worker<Input, After = Rest> + Send>>,
+    pub(super) queue: CombiningQueue<Input, Box<dyn Worker<Input, Remainder = DeferredWork> + Send>>,
     executor: Arc<dyn Executor>,
     /// Whether a task that processes the queue is scheduled.
     scheduled: AtomicBool,
@@ -52,7 +53,7 @@ impl Inbox {
         self: &Arc<Self>,
         input: Input,
         bytes: usize,
-    ) -> Result<(), NotTaken> {
+    ) -> Result<(), OfferRefusal> {
         self.queue.offer(input, bytes)?;
         self.work_soon();
         Ok(())
@@ -105,12 +106,12 @@ impl Inbox {
 
     fn work(&self) {
         // If the core has panicked, the raft thread notices it at the next tick.
-        if self.process() == Worked::Left {
+        if self.process() == WorkOutcome::Left {
             self.queue.call();
         }
     }
 
-    pub(super) fn process(&self) -> Worked {
+    pub(super) fn process(&self) -> WorkOutcome {
         self.queue.work(ROUNDS_MAX, |rest| after(self.executor.as_ref(), rest))
     }
 

@@ -1,10 +1,10 @@
 //! The log reader: reads entries that a lagging follower needs and that are no longer in memory.
 //!
-//! A follower that was down for an hour needs an hour of entries from the raft log. This thread
-//! reads them, one message at a time, so that neither heartbeats nor appends wait for the disk.
+//! A follower that was down for an hour needs an hour of entries from the raft log. This thread reads these
+//! entries, one message at a time, so that neither heartbeats nor appends wait for the disk.
 //!
-//! If a read fails, the core gets the error. It decides, because it may no longer need the entries.
-//! When the node ends, the remaining reads are dropped.
+//! If a read fails, the core gets the error. The core decides what follows, because it may no longer need the
+//! entries. When the node ends, the remaining reads are dropped.
 //!
 //! Not here: which follower gets which entries, and how many in a tick (`tidelog_consensus::core`).
 
@@ -16,13 +16,13 @@ use tidelog_consensus::core::{Input, LogRead};
 use tidelog_consensus::raft_log::{RaftLog, read_patiently};
 
 use super::inbox::Inbox;
-use crate::runtime::executor::{Ending, NextStep, NodeThread, wait_for_input};
+use crate::runtime::executor::{NextStep, NodeThread, ShutdownSignal, wait_for_input};
 
 /// The connections of the log reader.
 pub(in crate::runtime) struct LogReader {
     /// The requested reads. Each lagging follower of a group causes at most one message at a time.
     pub(in crate::runtime) reads: Receiver<LogRead>,
-    pub(in crate::runtime) ending: Ending,
+    pub(in crate::runtime) ending: ShutdownSignal,
     pub(in crate::runtime) raft_log: Arc<dyn RaftLog>,
     pub(in crate::runtime) raft: Arc<Inbox>,
 }

@@ -1,9 +1,12 @@
-//! A fork-join pool: its threads and the caller take jobs from one queue.
+//! Apply needs several threads for a moment, but must not wait for a thread that gets no processor. So it
+//! uses this fork-join pool, whose threads and whose caller take jobs from one queue.
 //!
-//! The caller waits only for jobs that another thread has begun, and runs all others itself. So a busy machine delays it
-//! little. In the simulator no other thread runs meanwhile, so the caller runs all jobs, in order.
+//! The caller waits only for jobs that another thread has begun, and runs all other jobs itself. So a busy
+//! machine delays the caller little. In the simulator no other thread runs meanwhile, so the caller runs all
+//! jobs, in order.
 //!
-//! The threads end when the pool is dropped. They hold nothing between two jobs, so a stop need not wait for them.
+//! The threads end when the pool is dropped. They hold nothing between two jobs, so a stop need not wait for
+//! them.
 //!
 //! Not here: which work is worth a wake-up (`super::apply_thread`).
 
@@ -14,7 +17,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, bounde
 
 use crate::runtime::executor::watchdog::note_progress;
 use crate::runtime::executor::{Executor, NextStep, NodeThread};
-use crate::runtime::fatal::Fatal;
+use crate::runtime::fatal::FatalHook;
 
 /// The name of the threads.
 pub(in crate::runtime) const POOL_THREAD: &str = "apply-pool";
@@ -34,7 +37,7 @@ impl Pool {
     pub(in crate::runtime) fn start(
         threads: usize,
         executor: &dyn Executor,
-        fatal: &Fatal,
+        fatal: &FatalHook,
     ) -> io::Result<Option<Self>> {
         let (jobs, queue) = unbounded::<PoolJob>();
         for _ in 1..threads {

@@ -1,30 +1,30 @@
-//! Publishes the state of the node's threads. Other code watches it, and the threads never wait for
-//! that code.
+//! Other code needs the state of the node's threads, but the threads must never wait for that code. So the
+//! threads publish their state here, and other code watches it.
 //!
-//! A node may have hundreds of replicas, most of them idle. So the raft thread publishes only the
-//! replicas with new events, and all readers share each status.
+//! A node may have hundreds of replicas, most of them idle. So the raft thread publishes only the replicas
+//! with new events, and all readers share each status.
 //!
 //! Not here: what the published values mean (`tidelog_consensus::core`, `tidelog_state::machine`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_consensus::core::GroupStatus;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
 use tokio::sync::watch;
 
 use super::retries::Retries;
-use crate::mutex::locked;
 
 /// The replicas of a node, by group.
 pub(in crate::runtime) type Statuses = Arc<Vec<Arc<GroupStatus>>>;
 
 /// Statuses, applied indexes and the catalogue. Each can be watched.
 #[derive(Debug)]
-pub(in crate::runtime) struct Published {
+pub(in crate::runtime) struct PublishedState {
     pub(in crate::runtime) statuses: watch::Sender<Statuses>,
     pub(in crate::runtime) catalogue: watch::Sender<Arc<Catalogue>>,
     /// The number of the newest event in the catalogue.
@@ -41,7 +41,7 @@ pub(in crate::runtime) struct Published {
     pub(in crate::runtime) unknown: watch::Sender<Option<String>>,
 }
 
-impl Published {
+impl PublishedState {
     /// `absent` are the replicas that did not start. The core does not know them.
     pub(in crate::runtime) fn new(catalogue: Arc<Catalogue>, absent: Vec<GroupStatus>) -> Self {
         let published = Self {
@@ -120,7 +120,7 @@ impl Published {
 
     /// Publishes the index up to which the group is applied here. Adds the group if it is new.
     pub(in crate::runtime) fn set_applied(&self, group: GroupId, index: RaftIndex) {
-        locked(&self.applied).entry(group).or_default().send_replace(index);
+        self.applied.lock().entry(group).or_default().send_replace(index);
     }
 
     /// Publishes that apply begins an input `now`. Without work, it gets one for each of its rounds.
@@ -135,11 +135,11 @@ impl Published {
 
     /// Removes the group. This ends all watches of its applied index.
     pub(super) fn forget(&self, group: GroupId) {
-        locked(&self.applied).remove(&group);
+        self.applied.lock().remove(&group);
     }
 
     pub(in crate::runtime) fn watch_applied(&self, group: GroupId) -> Option<watch::Receiver<RaftIndex>> {
-        locked(&self.applied).get(&group).map(watch::Sender::subscribe)
+        self.applied.lock().get(&group).map(watch::Sender::subscribe)
     }
 
     pub(in crate::runtime) fn status(&self, group: GroupId) -> Option<Arc<GroupStatus>> {
@@ -174,7 +174,7 @@ mod tests {
     /// woke up 40 times a second and looked at all groups.
     #[test]
     fn an_unchanged_status_wakes_no_watcher() {
-        let published = Published::new(Arc::new(Catalogue::genesis(&[], &[])), Vec::new());
+        let published = PublishedState::new(Arc::new(Catalogue::genesis(&[], &[])), Vec::new());
         let mut watching = published.statuses.subscribe();
         let mut woken = |change: Option<GroupStatus>| {
             published.change(std::iter::once((GroupId(1), change)));

@@ -1,21 +1,22 @@
-//! The queue of the core, and the executor of the core's effects.
+//! Runs the raft core and executes its effects. The core does no I/O: it only returns what must be written,
+//! sent and applied.
 //!
-//! A thread that adds an input to the [`Inbox`] also processes the queue, unless another thread is
-//! doing so. It feeds all inputs to the core, collects the effects once, and executes them: it
-//! passes persists to the log writer, messages to the transport, committed entries to apply, and
-//! replies to the callers. None of this blocks, so a slow disk or peer never delays a heartbeat.
-//! The lock of the [queue](super::combining_queue) protects the core. No thread writes or syncs a
-//! file while it holds this lock.
+//! A thread that adds an input to the [`Inbox`] also processes the queue, unless another thread is doing so.
+//! That thread feeds all inputs to the core, collects the effects once, and executes them: it passes writes
+//! of entries and votes to the log writer, messages to the transport, committed entries to apply, and replies
+//! to the callers. None of this blocks, so a slow disk or peer never delays a heartbeat. The lock of the
+//! [queue](super::combining_queue) protects the core. No thread writes or syncs a file while it holds this
+//! lock.
 //!
-//! - A **thread of the node** (log writer, log reader, apply, checkpointer) processes the queue at
-//!   once.
-//! - A **task** (of a client or a peer) adds its input and schedules another task, which processes
-//!   the queue after all tasks that are ready now. So inputs that arrive together are processed
-//!   together, and no other thread has to wake up.
-//! - The **raft thread** sleeps until the next tick, or until another thread has reached its limit
-//!   of rounds and wakes it.
+//! - A **thread of the node** (log writer, log reader, apply, checkpointer) processes the queue at once.
+//! - A **task** (of a client or a peer) adds its input and schedules another task, which processes the queue
+//!   after all tasks that are ready now. So inputs that arrive together are processed together, and no other
+//!   thread has to wake up.
+//! - The **raft thread** sleeps until the next tick, or until another thread has reached its limit of rounds
+//!   and wakes it.
 //!
-//! An installation waits here until the persist with its mark is durable.
+//! The installation of a snapshot waits here until the raft log durably has its install mark. With that mark,
+//! a start after a crash finishes the installation.
 //!
 //! Not here: what the effects mean (`tidelog_consensus::core`), and the work of the other threads.
 
@@ -26,20 +27,20 @@ use std::time::Duration;
 use crossbeam_channel::Sender;
 use raft::eraftpb::MessageType;
 use tidelog_consensus::core::{
-    Answer, Delay, Effects, Input, InstallSnapshot, LogRead, NodeCore, Outgoing, Role,
+    Answer, Delay, Effects, Input, LogRead, NodeCore, OutgoingMessage, Role, SnapshotInstallation,
 };
 use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::GroupId;
 
-use super::apply_queue::{ApplyBox, ApplyInput};
+use super::apply_queue::{ApplyInput, ApplyQueue};
 use super::bundler::Bundler;
 use super::checkpointer::CheckpointerInput;
-use super::combining_queue::{Worked, Worker};
-use super::deferred::{Last, Peers, Rest, send};
+use super::combining_queue::{WorkOutcome, Worker};
+use super::deferred::{DeferredWork, FinalWork, Peers, send};
 use super::inbox::Inbox;
-use super::published::Published;
+use super::published::PublishedState;
 use super::waiters::{Reply, Waiters};
-use super::writer_queue::{ToWriter, WriterInput};
+use super::writer_queue::{WriterInput, WriterSender};
 use crate::metrics::NodeMetrics;
 use crate::runtime::executor::{NextStep, NodeThread};
 use crate::runtime::observer::Observer;
@@ -55,20 +56,20 @@ pub(in crate::runtime) struct RaftThread {
     pub(in crate::runtime) core: NodeCore,
     pub(in crate::runtime) inbox: Arc<Inbox>,
     pub(in crate::runtime) bundler: Bundler,
-    pub(in crate::runtime) writer: ToWriter,
-    pub(in crate::runtime) apply: Arc<ApplyBox>,
+    pub(in crate::runtime) writer: WriterSender,
+    pub(in crate::runtime) apply: Arc<ApplyQueue>,
     pub(in crate::runtime) checkpointer: Sender<CheckpointerInput>,
     pub(in crate::runtime) log_reader: Sender<LogRead>,
     pub(in crate::runtime) peers: Arc<dyn Peers>,
     pub(in crate::runtime) waiters: Arc<Waiters>,
-    pub(in crate::runtime) published: Arc<Published>,
+    pub(in crate::runtime) published: Arc<PublishedState>,
     pub(in crate::runtime) metrics: Arc<NodeMetrics>,
     pub(in crate::runtime) clock: Arc<dyn Clock>,
     pub(in crate::runtime) tick: Duration,
     pub(in crate::runtime) observer: Option<Arc<dyn Observer>>,
     /// Installations whose mark is not durable yet, with the number of the persist that has the
     /// mark.
-    pub(in crate::runtime) installs: VecDeque<(u64, InstallSnapshot)>,
+    pub(in crate::runtime) installs: VecDeque<(u64, SnapshotInstallation)>,
     /// Groups that this node leads but does not serve yet. While there are any, each step publishes
     /// the statuses.
     pub(in crate::runtime) settling: BTreeSet<GroupId>,
@@ -86,15 +87,15 @@ struct EffectExecutor {
     /// Whether the log writer got inputs and has not been woken.
     unwoken: bool,
     /// Commit notices, to be sent last.
-    notices: Vec<Outgoing>,
+    notices: Vec<OutgoingMessage>,
     /// When the core got the last tick.
     ticked_at: Duration,
 }
 
 impl Worker<Input> for EffectExecutor {
-    type After = Rest;
+    type Remainder = DeferredWork;
 
-    fn work(&mut self, inputs: &mut Vec<Input>) -> Self::After {
+    fn work(&mut self, inputs: &mut Vec<Input>) -> Self::Remainder {
         self.thread.bundler.bundle(inputs);
         let mut changed = false;
         while !inputs.is_empty() {
@@ -118,12 +119,12 @@ impl Worker<Input> for EffectExecutor {
         let apply = std::mem::take(&mut self.handed).then(|| Arc::clone(&self.thread.apply));
         let writer = std::mem::take(&mut self.unwoken).then(|| self.thread.writer.clone());
         let notices = std::mem::take(&mut self.notices);
-        let last = (writer.is_some() || !notices.is_empty()).then(|| Last {
+        let last = (writer.is_some() || !notices.is_empty()).then(|| FinalWork {
             writer,
             notices,
             peers: Arc::clone(&self.thread.peers),
         });
-        Rest { apply, last }
+        DeferredWork { apply, last }
     }
 }
 
@@ -186,8 +187,8 @@ impl NodeThread for RaftLoop {
 
         self.queue_ticks();
         let worked = self.inbox.process();
-        assert!(worked != Worked::Broken, "a thread panicked while it ran the core");
-        if worked == Worked::Left {
+        assert!(worked != WorkOutcome::Broken, "a thread panicked while it ran the core");
+        if worked == WorkOutcome::Left {
             return NextStep::Now;
         }
         NextStep::Within(self.next_tick.saturating_sub(self.clock.now()))
@@ -212,7 +213,7 @@ pub(in crate::runtime) fn whole_ticks(time: Duration, tick: Duration) -> u32 {
 }
 
 /// Whether the message only tells a follower which entries are committed.
-fn is_notice(outgoing: &Outgoing) -> bool {
+fn is_notice(outgoing: &OutgoingMessage) -> bool {
     outgoing.message.get_msg_type() == MessageType::MsgAppend && outgoing.message.entries.is_empty()
 }
 
@@ -245,6 +246,8 @@ impl EffectExecutor {
 
     fn feed(&mut self, input: Input) {
         if let Input::Persisted { number } = &input {
+            debug_assert!(self.persists.1 < *number, "the log writer reports persists in order, each once");
+            debug_assert!(*number <= self.persists.0, "the log writer reports only persists that it has got");
             self.persists.1 = *number;
             let thread = &mut self.thread;
             while thread.installs.front().is_some_and(|(mark, _)| mark <= number) {
@@ -278,6 +281,7 @@ impl EffectExecutor {
         thread.installs.extend(effects.installs.drain(..).map(|install| (mark, install)));
         let answers = !effects.applies.is_empty();
         for persist in effects.persists.drain(..) {
+            debug_assert!(persists.0 < persist.number, "the numbers of persists rise");
             persists.0 = persist.number;
             thread.writer.put(WriterInput::Persist(persist));
             *unwoken = true;

@@ -1,17 +1,17 @@
-//! Remembers why apply has halted a replica, until a restart has got past that place.
+//! Remembers why apply has halted a replica (taken it out of service after an error), until the restarted
+//! replica has got past the entry that failed.
 //!
-//! A restarted replica votes and stores entries at once, so its leader counts it as in sync. But its disk may fail again at the
-//! same entry. So the health report keeps the error until the replica has applied and written the entries that it had then.
+//! A restarted replica votes and stores entries at once, so its leader counts it as in sync. But its disk may
+//! fail again at the same entry. So the health report keeps the error until the replica has applied and
+//! written the entries that it had at the failure.
 //!
 //! Not here: when a replica restarts (`crate::runtime::replicas::resuming`).
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tidelog_consensus::core::{GroupStatus, HaltReason};
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
-
-use crate::mutex::locked;
 
 /// The last failure of each group that apply has not got past.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ enum Machine {
 impl Retries {
     /// Notes that the replica with this `status` has failed after the entry `applied`.
     pub(super) fn failed(&self, status: &GroupStatus, applied: RaftIndex, reason: HaltReason) {
-        let mut all = locked(&self.0);
+        let mut all = self.0.lock();
         let earlier = all.get(&status.group).map_or(RaftIndex::ZERO, |retry| retry.until);
         // The published status may lack the newest entries.
         let until = status.last.max(RaftIndex(applied.get() + 1)).max(earlier);
@@ -46,7 +46,7 @@ impl Retries {
 
     /// Notes that the state machine of the group was closed.
     pub(super) fn closed(&self, group: GroupId) {
-        if let Some(retry) = locked(&self.0).get_mut(&group) {
+        if let Some(retry) = self.0.lock().get_mut(&group) {
             retry.machine = Machine::Closed;
         }
     }
@@ -54,7 +54,7 @@ impl Retries {
     /// Forgets the failures that are overcome. `progress` returns the last written entry of a running replica, and the last
     /// entry of its raft log.
     pub(super) fn forget_overcome(&self, progress: impl Fn(GroupId) -> Option<(RaftIndex, RaftIndex)>) {
-        locked(&self.0).retain(|group, retry| {
+        self.0.lock().retain(|group, retry| {
             let is_past = progress(*group).is_some_and(|(written, last)| written >= retry.until.min(last));
             retry.machine == Machine::Open || !is_past
         });
@@ -62,7 +62,7 @@ impl Retries {
 
     /// The failure that the replica with this `status` has not overcome yet.
     pub(in crate::runtime) fn reason(&self, status: &GroupStatus) -> Option<HaltReason> {
-        let all = locked(&self.0);
+        let all = self.0.lock();
         let retry = all.get(&status.group).filter(|retry| retry.replica == status.replica)?;
         Some(retry.reason.clone())
     }

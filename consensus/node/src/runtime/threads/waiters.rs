@@ -1,28 +1,28 @@
-//! Callers that wait for the results of proposals or a read. A waiter has consecutive tokens, and wakes once for all of them.
+//! The answer to a proposal or a read arrives later, on another thread. This table finds the waiting caller
+//! by the *token* that identifies the request. A waiter has consecutive tokens, and wakes once for all of
+//! them.
 //!
 //! 1. A waiter is registered before its proposals reach the core, so no answer comes too early.
-//! 2. For each token, apply answers with an outcome, or the core with an error.
-//!    The answer to a [bundle](super::bundler) is one for each of its appends.
-//! 3. The waiter is removed exactly once: with its last answer, or when the time limit of the caller ends.
+//! 2. For each token, apply answers with an outcome, or the core with an error. The answer to a
+//!    [bundle](super::bundler) contains an answer for each of its appends.
+//! 3. The waiter is removed exactly once: with its last answer, when its caller stops waiting, or when the
+//!    node ends.
 //!
-//! [`Waiters::admit`] limits the number of waiting appends. Under overload this bounds latency and
-//! memory.
+//! [`Waiters::admit`] limits the number of waiting appends. Under overload this bounds latency and memory.
 //!
 //! Not here: the decision about a proposal (`tidelog_consensus::core`).
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tidelog_consensus::core::{Committed, ProposeError, RETRY_MS, Token};
+use parking_lot::Mutex;
+use tidelog_consensus::core::{CommittedEntry, ProposeError, RETRY_MS, Token};
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 use tidelog_wire::lengths::{narrow, wide};
 use tokio::sync::oneshot;
-
-use crate::mutex::locked;
 
 /// The answer to a waiter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,11 +42,11 @@ pub type Reservation = Box<dyn Any + Send>;
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct Waiters {
     next: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<WaiterTable>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct WaiterTable {
     /// By their first token.
     waiting: BTreeMap<Token, Waiter>,
     /// The bundles that have no answer.
@@ -63,7 +63,7 @@ struct State {
 #[derive(Debug)]
 struct Bundle {
     group: GroupId,
-    /// Those of its appends. Their waiters may have left.
+    /// The tokens of its appends. Their waiters may have left.
     tokens: Vec<Token>,
 }
 
@@ -71,7 +71,7 @@ struct Bundle {
 struct Waiter {
     /// One for each token.
     replies: Vec<Option<Reply>>,
-    /// Number of those that are missing.
+    /// Number of replies that are missing.
     open: usize,
     caller: oneshot::Sender<Vec<Option<Reply>>>,
     reservation: Option<Reservation>,
@@ -97,7 +97,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum delay that a refused caller is told to wait. The minimum is [`RETRY_MS`].
 const RETRY_MAX_MS: u32 = 1000;
 
-impl State {
+impl WaiterTable {
+    fn assert_consistent(&self) {
+        debug_assert!(self.waiting.len() <= self.open, "a waiter is removed with its last answer");
+        debug_assert!(self.open == 0 || !self.waiting.is_empty(), "each open token belongs to a waiter");
+    }
+
     /// How many callers may wait: the number of outcomes in half a second, at the measured rate. So an accepted append
     /// gets its outcome soon, and memory use stays bounded under any load.
     fn capacity(&mut self, now: Duration) -> u64 {
@@ -147,8 +152,8 @@ impl State {
         let (&first, waiter) = self.waiting.range_mut(..=token).next_back()?;
         let place = waiter.replies.get_mut(narrow(token.0 - first.0)).filter(|place| place.is_none())?;
         *place = Some(reply);
-        waiter.open = waiter.open - 1;
-        self.open = self.open - 1;
+        waiter.open -= 1;
+        self.open -= 1;
         if waiter.open == 0 { self.waiting.remove(&first) } else { None }
     }
 
@@ -165,17 +170,17 @@ impl Waiters {
     /// # Errors
     /// [`ProposeError::Busy`]: too many are waiting. The error has the delay before a retry.
     pub(in crate::runtime) fn admit(&self, group: GroupId, now: Duration) -> Result<(), ProposeError> {
-        locked(&self.state).admit(group, now)
+        self.state.lock().admit(group, now)
     }
 
     /// The error for an append that finds no space.
     pub(in crate::runtime) fn busy(&self, group: GroupId) -> ProposeError {
-        locked(&self.state).busy(group)
+        self.state.lock().busy(group)
     }
 
     /// How many callers may wait at `now`.
     pub(in crate::runtime) fn capacity(&self, now: Duration) -> u64 {
-        locked(&self.state).capacity(now)
+        self.state.lock().capacity(now)
     }
 
     /// A new token. No other waiter of this process has had it.
@@ -195,7 +200,8 @@ impl Waiters {
         if count == 0 {
             waiter.wake();
         } else {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
+            state.assert_consistent();
             state.open += count;
             state.waiting.insert(first, waiter);
         }
@@ -205,13 +211,13 @@ impl Waiters {
     /// A new token for the entry that has the proposals of these `tokens`, in this order.
     pub(super) fn bundle(&self, group: GroupId, tokens: Vec<Token>) -> Token {
         let token = self.token();
-        locked(&self.state).bundles.insert(token, Bundle { group, tokens });
+        self.state.lock().bundles.insert(token, Bundle { group, tokens });
         token
     }
 
     /// Removes the bundles that all callers have left, and returns their tokens.
     pub(super) fn take_abandoned_bundles(&self) -> Vec<(GroupId, Token)> {
-        let State { waiting, bundles, .. } = &mut *locked(&self.state);
+        let WaiterTable { waiting, bundles, .. } = &mut *self.state.lock();
         let is_awaited = |token: &Token| {
             let nearest = waiting.range(..=token).next_back();
             nearest.is_some_and(|(first, waiter)| narrow(token.0 - first.0) < waiter.replies.len())
@@ -223,13 +229,13 @@ impl Waiters {
     /// Answers `token`, if somebody still waits for it.
     pub(in crate::runtime) fn complete(&self, token: Token, reply: Reply) {
         let mut complete = Vec::new();
-        locked(&self.state).answer(token, reply, &mut complete);
+        self.state.lock().answer(token, reply, &mut complete);
         complete.into_iter().for_each(Waiter::wake);
     }
 
     /// Answers the tokens of these outcomes. Takes the lock only once.
     pub(super) fn complete_outcomes(&self, outcomes: Vec<(Token, Outcome)>) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let mut complete = Vec::new();
         for (token, outcome) in outcomes {
             state.outcomes += wide(outcome.parts().len());
@@ -241,7 +247,7 @@ impl Waiters {
 
     /// Fails the proposals of committed entries that this replica does not apply. Only the other
     /// replicas know their outcomes.
-    pub(super) fn release(&self, group: GroupId, entries: &[Committed]) {
+    pub(super) fn release(&self, group: GroupId, entries: &[CommittedEntry]) {
         for token in entries.iter().filter_map(|committed| committed.token) {
             self.complete(token, Reply::Failed(ProposeError::MayHaveCommitted { group }));
         }
@@ -249,19 +255,20 @@ impl Waiters {
 
     /// Number of tokens without an answer.
     pub(in crate::runtime) fn len(&self) -> usize {
-        locked(&self.state).open
+        self.state.lock().open
     }
 
     /// The answers of the waiter whose first token is `first`. `None` if it is removed.
     pub(in crate::runtime) fn replies_so_far(&self, first: Token) -> Option<Vec<Option<Reply>>> {
-        locked(&self.state).waiting.get(&first).map(|waiter| waiter.replies.clone())
+        self.state.lock().waiting.get(&first).map(|waiter| waiter.replies.clone())
     }
 
     /// Removes the waiter whose first token is `first`. Returns its tokens without an answer.
     pub(in crate::runtime) fn leave(&self, first: Token) -> Vec<Token> {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let Some(waiter) = state.waiting.remove(&first) else { return Vec::new() };
         state.open -= waiter.open;
+        state.assert_consistent();
         drop(state);
         let missing = (first.0..).zip(&waiter.replies).filter(|(_, reply)| reply.is_none());
         missing.map(|(token, _)| Token(token)).collect()
@@ -269,7 +276,7 @@ impl Waiters {
 
     /// Removes all waiters. Each caller gets [`ProposeError::MayHaveCommitted`] for its group.
     pub(in crate::runtime) fn give_up(&self) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.waiting.clear();
         state.bundles.clear();
         state.open = 0;
@@ -298,7 +305,7 @@ mod tests {
 
     fn serve(waiters: &Waiters, count: usize) {
         for _ in 0..count {
-            let next = locked(&waiters.state).waiting.keys().next().copied().unwrap();
+            let next = waiters.state.lock().waiting.keys().next().copied().unwrap();
             waiters.complete_outcomes(vec![(next, Outcome::ProducersExpired)]);
         }
     }
@@ -352,10 +359,10 @@ mod tests {
         for step in 1..50 {
             serve(&waiters, 200);
             kept.extend(flood(&waiters, Duration::from_millis(100 * step), 2_000));
-            assert!(locked(&waiters.state).waiting.len() <= 1_000, "at step {step}");
+            assert!(waiters.state.lock().waiting.len() <= 1_000, "at step {step}");
         }
 
-        assert_eq!(locked(&waiters.state).waiting.len(), 1_000);
+        assert_eq!(waiters.state.lock().waiting.len(), 1_000);
         let refused = waiters.admit(GROUP, Duration::from_millis(4_950)).unwrap_err();
         assert_eq!(refused, ProposeError::Busy { group: GROUP, retry_after_ms: 250 });
         serve(&waiters, 900);

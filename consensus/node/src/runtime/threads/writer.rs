@@ -1,14 +1,22 @@
-//! The log writer: the only thread that writes the raft log and the votes.
+//! The log writer: the thread that writes the new entries and votes of all running replicas. Other threads
+//! also change the raft log, but only to compact it, to install a snapshot, or for a replica that does not
+//! run.
 //!
-//! 1. It takes the queued persists, up to [`BATCH_BYTES`], and writes them to the raft log with one sync.
+//! A replica may acknowledge an entry or cast a vote only after a sync, and a sync is slow. So one sync
+//! covers the waiting writes of all raft groups. A *persist* is a numbered request of the core for such
+//! writes.
+//!
+//! 1. The log writer takes the queued persists, up to [`BATCH_BYTES`], and writes them to the raft log with
+//!    one sync.
 //! 2. **Then** it writes the votes, with one sync.
-//! 3. Only then it reports the last number.
+//! 3. Only then it reports the number of the last persist to the core.
 //!
-//! So a vote is never durable without the raft log that belongs to it. Votes that are ahead of the
-//! raft log prove that the raft log has lost data.
+//! So a vote is never durable without the raft log that belongs to it. Votes that are ahead of the raft log
+//! prove that the raft log has lost data.
 //!
-//! Before step 1, it writes large batches into their segments and syncs these, if the core asks for that. The raft log
-//! then gets only references ([`WrittenAhead`](tidelog_consensus::raft_log::WrittenAhead)).
+//! Before step 1, the log writer writes large batches into their segments and syncs these segments, if the
+//! core asks for that. Such a batch is then written only once: the raft log gets only a reference to it
+//! ([`UnsyncedFrames`](tidelog_consensus::raft_log::UnsyncedFrames)).
 //!
 //! The raft thread continues while the log writer waits for the disk, so heartbeats never wait.
 //!
@@ -18,18 +26,18 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, TryRecvError};
-use tidelog_consensus::core::{Input, WriteAhead};
+use tidelog_consensus::core::{Input, WriteAheadRequest};
 use tidelog_consensus::raft_log::{GroupWrite, RaftLog, RaftLogError};
 use tidelog_consensus::votes::{Vote, Votes, VotesError};
 use tidelog_engine::replica::Engine;
 use tokio::sync::oneshot;
 
-use super::apply_queue::ApplyBox;
+use super::apply_queue::ApplyQueue;
 use super::inbox::Inbox;
 use super::writer_queue::{WriterInput, WriterInputs};
 use crate::metrics::NodeMetrics;
-use crate::runtime::executor::{Ending, NextStep, NodeThread};
-use crate::runtime::fatal::Fatal;
+use crate::runtime::executor::{NextStep, NodeThread, ShutdownSignal};
+use crate::runtime::fatal::FatalHook;
 
 /// Pause before a write to a full disk is retried.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
@@ -54,7 +62,7 @@ pub(in crate::runtime) struct Batch {
     number: Option<u64>,
     /// Callers that wait for their writes.
     noted: Vec<oneshot::Sender<()>>,
-    ahead: Vec<WriteAhead>,
+    ahead: Vec<WriteAheadRequest>,
     /// How often it has waited for apply.
     pauses: u32,
 }
@@ -76,6 +84,10 @@ impl Batch {
     fn add(&mut self, input: WriterInput) {
         match input {
             WriterInput::Persist(persist) => {
+                debug_assert!(
+                    self.number.is_none_or(|last| last < persist.number),
+                    "persists arrive in the order of their numbers, so the last number covers the whole batch"
+                );
                 self.sync |= persist.sync || !persist.votes.is_empty();
                 self.number = Some(persist.number);
                 let entries = persist.writes.iter().flat_map(|write| &write.entries);
@@ -100,17 +112,17 @@ impl Batch {
 /// The state and the connections of the log writer.
 pub(in crate::runtime) struct Writer {
     pub(in crate::runtime) inputs: WriterInputs,
-    pub(in crate::runtime) ending: Ending,
+    pub(in crate::runtime) ending: ShutdownSignal,
     pub(in crate::runtime) raft_log: Arc<dyn RaftLog>,
     pub(in crate::runtime) votes: Votes,
     pub(in crate::runtime) raft: Arc<Inbox>,
     pub(in crate::runtime) metrics: Arc<NodeMetrics>,
-    pub(in crate::runtime) fatal: Fatal,
+    pub(in crate::runtime) fatal: FatalHook,
     /// A batch that did not fit on the disk. It is retried until there is free space. The node keeps
     /// running meanwhile, but acknowledges nothing.
     pub(in crate::runtime) refused: Option<Batch>,
     /// What writes frames ahead, and what syncs them and has the disk reserve.
-    pub(in crate::runtime) segments: Option<(Arc<ApplyBox>, Arc<Engine>)>,
+    pub(in crate::runtime) segments: Option<(Arc<ApplyQueue>, Arc<Engine>)>,
     /// A batch that waits until no other thread applies.
     pub(in crate::runtime) delayed: Option<Batch>,
 }
@@ -121,6 +133,10 @@ impl NodeThread for Writer {
             return NextStep::Never;
         }
 
+        debug_assert!(
+            self.refused.is_none() || self.delayed.is_none(),
+            "at most one batch waits, so no batch overtakes another"
+        );
         let refused = self.refused.take();
         let is_retry = refused.is_some();
         if is_retry && self.ending.try_recv() == Err(TryRecvError::Disconnected) {
@@ -229,12 +245,12 @@ mod tests {
 
     use crossbeam_channel::{Sender, bounded};
     use raft::eraftpb::Entry;
-    use tidelog_consensus::core::Persist;
+    use tidelog_consensus::core::PersistTask;
     use tidelog_consensus::raft_log::{GroupLog, SimLog, SimLogOptions};
     use tidelog_engine::storage::sim_disk::SimDisk;
     use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
-    use super::super::writer_queue::ToWriter;
+    use super::super::writer_queue::WriterSender;
     use super::*;
     use crate::runtime::executor::run;
     use crate::runtime::one_node::executor;
@@ -280,10 +296,10 @@ mod tests {
     }
 
     /// A log writer, the sender for its inputs, and the sender whose drop ends it.
-    fn writer(disk: &SimDisk, raft_log: Arc<dyn RaftLog>) -> (Writer, ToWriter, Sender<Infallible>) {
+    fn writer(disk: &SimDisk, raft_log: Arc<dyn RaftLog>) -> (Writer, WriterSender, Sender<Infallible>) {
         disk.storage().create_dir(Path::new("/data")).unwrap();
         let (votes, _) = Votes::open(disk.storage().as_ref(), Path::new("/data")).unwrap();
-        let (to_writer, inputs) = ToWriter::new();
+        let (to_writer, inputs) = WriterSender::new();
         let (end, ending) = bounded(0);
         let writer = Writer {
             inputs,
@@ -292,7 +308,7 @@ mod tests {
             votes,
             raft: Arc::new(Inbox::new(executor())),
             metrics: Arc::default(),
-            fatal: Fatal::new(|message| panic!("{message}")),
+            fatal: FatalHook::new(|message| panic!("{message}")),
             refused: None,
             segments: None,
             delayed: None,
@@ -311,7 +327,7 @@ mod tests {
 
         for number in 1..=64 {
             let persist =
-                Persist { number, writes: Vec::new(), votes: Vec::new(), sync: true, ahead: Vec::new() };
+                PersistTask { number, writes: Vec::new(), votes: Vec::new(), sync: true, ahead: Vec::new() };
             to_writer.put(WriterInput::Persist(persist));
         }
 
@@ -333,7 +349,7 @@ mod tests {
             let entry =
                 Entry { index: number, term: 1, data: vec![7; BATCH_BYTES / 2].into(), ..Entry::default() };
             let writes = vec![GroupWrite { entries: vec![entry], ..GroupWrite::new(GroupId(1)) }];
-            let persist = Persist { number, writes, votes: Vec::new(), sync: true, ahead: Vec::new() };
+            let persist = PersistTask { number, writes, votes: Vec::new(), sync: true, ahead: Vec::new() };
             to_writer.put(WriterInput::Persist(persist));
         }
 
@@ -354,7 +370,7 @@ mod tests {
         let (mut writer, to_writer, _end) = writer(&disk, Arc::new(log));
         let vote = Vote { group: GroupId(1), replica: ReplicaId(1), term: Term(2), vote: None };
         let persist =
-            Persist { number: 1, writes: Vec::new(), votes: vec![vote], sync: true, ahead: Vec::new() };
+            PersistTask { number: 1, writes: Vec::new(), votes: vec![vote], sync: true, ahead: Vec::new() };
         to_writer.put(WriterInput::Persist(persist));
         disk.set_free_bytes(0);
         assert!(matches!(writer.step(), NextStep::Within(FULL_PAUSE)));

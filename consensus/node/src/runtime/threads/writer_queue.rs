@@ -1,31 +1,31 @@
-//! The queue of the log writer.
+//! The queue of the log writer. If the log writer woke at the first input, it would sync before the other
+//! inputs have arrived.
 //!
 //! Sending on a channel wakes the thread that receives from it. So inputs and wake-ups have separate
-//! channels. The core sends all inputs of a pass, and one wake-up after the messages to followers
-//! have left. So one sync covers the pass.
+//! channels. The core sends all inputs of a pass, and then one wake-up. So one sync covers the pass. The
+//! wake-up follows the messages to followers, unless the pass also has committed entries to apply.
 //!
-//! Wake-ups use the channel of the standard library, whose receiver sleeps at once. That of `crossbeam`
-//! first yields its processor, and on a busy machine it then misses the wake-up by up to 2 ms.
+//! Wake-ups use the channel of the standard library, whose receiver sleeps at once. The receiver of
+//! `crossbeam` first yields its processor, and on a busy machine it then misses the wake-up by up to 2 ms.
 //!
-//! Not here: what it writes (`super::writer`).
+//! Not here: what the log writer writes (`super::writer`).
 
-use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::sync::{Arc, mpsc};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
-use tidelog_consensus::core::Persist;
+use parking_lot::{Mutex, MutexGuard};
+use tidelog_consensus::core::PersistTask;
 use tidelog_consensus::raft_log::GroupWrite;
 use tokio::sync::oneshot;
 
-use crate::mutex::locked;
-
 /// Sends inputs to the log writer. The core limits the bytes of entries that are not durable.
 #[derive(Clone, Debug)]
-pub(in crate::runtime) struct ToWriter {
+pub(in crate::runtime) struct WriterSender {
     inputs: Sender<WriterInput>,
     wakes: mpsc::SyncSender<()>,
 }
 
-impl ToWriter {
+impl WriterSender {
     /// The two ends of the log writer's queue.
     pub(in crate::runtime) fn new() -> (Self, WriterInputs) {
         let (inputs, inputs_received) = unbounded();
@@ -34,7 +34,7 @@ impl ToWriter {
         (Self { inputs, wakes }, WriterInputs { inputs: inputs_received, wakes: wakes_received })
     }
 
-    /// Queues `input` without waking the log writer: call [`ToWriter::wake`] afterwards. Drops `input`
+    /// Queues `input` without waking the log writer: call [`WriterSender::wake`] afterwards. Drops `input`
     /// if the log writer has ended.
     pub(in crate::runtime) fn put(&self, input: WriterInput) {
         self.inputs.send(input).unwrap_or_default();
@@ -57,7 +57,7 @@ pub(in crate::runtime) struct WriterInputs {
 
 impl WriterInputs {
     pub(super) fn wakes(&self) -> MutexGuard<'_, mpsc::Receiver<()>> {
-        locked(&self.wakes)
+        self.wakes.lock()
     }
 
     /// Takes the wake-up that waits for the log writer, if there is one.
@@ -70,7 +70,7 @@ impl WriterInputs {
 /// An input of the log writer.
 pub(in crate::runtime) enum WriterInput {
     /// A persist of the core.
-    Persist(Persist),
+    Persist(PersistTask),
     /// A write of the runtime for a group without a running replica, with a request for an answer.
     Note(GroupWrite, oneshot::Sender<()>),
 }

@@ -54,7 +54,7 @@ fn lost(nodes: &[u64]) -> BTreeSet<NodeId> {
     nodes.iter().copied().map(NodeId).collect()
 }
 
-fn groups(left: &Left) -> Vec<GroupId> {
+fn groups(left: &SurvivingNode) -> Vec<GroupId> {
     left.groups.iter().map(|left| left.group).collect()
 }
 
@@ -104,7 +104,7 @@ fn entries_that_may_be_committed_are_kept() {
 
     // The recovery can be repeated, as after a crash, and every replica can start.
     for _ in 0..2 {
-        let opened = Opened::new(&storage, &data, NOW).unwrap();
+        let opened = OpenDirectory::new(&storage, &data, NOW).unwrap();
         let catalogue = &opened.state.catalogue;
         assert!(catalogue.channel("flights").is_some());
         for node in [1, 2] {
@@ -143,7 +143,7 @@ fn a_run_that_failed_at_the_raft_log_can_be_repeated() {
 
     drop((raft_log, engine));
     assert_eq!(groups(&run()), groups(&first));
-    assert_eq!(Opened::new(&storage, &data, NOW).unwrap().intact.len(), 2);
+    assert_eq!(OpenDirectory::new(&storage, &data, NOW).unwrap().intact.len(), 2);
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn if_the_meta_group_continues_a_group_is_recovered_only_after_the_lost_director
     assert!(judged.is_complete, "every entry needed both voters");
     accept(&storage, &data, NOW, &BTreeSet::new(), &[], &[]).unwrap();
 
-    let opened = Opened::new(&storage, &data, NOW).unwrap();
+    let opened = OpenDirectory::new(&storage, &data, NOW).unwrap();
     let checkpoints = &opened.state.checkpoints;
     let voters = |group| checkpoints.get(&group).unwrap().members.voters.clone();
     assert_eq!(voters(GROUP), [ReplicaId(1)], "only the meta group could assign another id");

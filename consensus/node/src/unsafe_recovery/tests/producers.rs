@@ -16,7 +16,7 @@ const EVE: Owner = Owner(2);
 
 fn batch(first_sequence: i32, value: &str) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(builder.push(NOW, None, Some(value.as_bytes()), &[]), Ok(Pushed::Taken));
+    assert_eq!(builder.push(NOW, None, Some(value.as_bytes()), &[]), Ok(PushOutcome::Taken));
     builder.build(Some(ProducerStamp { id: ProducerId(7), epoch: 0, first_sequence })).unwrap().into_bytes()
 }
 
@@ -51,7 +51,8 @@ fn after_recoveries(history: &[Command], next: &Command) -> [Outcome; 2] {
         let index = index.get() + 1;
         let (context, data) = command::encode(next.clone());
         let entry = Entry { index, term: term.get(), context: context.into(), data, ..Entry::default() };
-        let entries = vec![Committed { index: RaftIndex(index), term, token: None, members: None, entry }];
+        let entries =
+            vec![CommittedEntry { index: RaftIndex(index), term, token: None, members: None, entry }];
         machines.apply(ApplyTask { group: GROUP, entries }).outcomes.pop().unwrap().1
     })
 }
@@ -114,7 +115,7 @@ fn a_rebuilt_checkpoint_takes_the_frames_only_if_a_replay_would_change_them() {
 fn appends_with_idempotency_keys_are_replayed_unless_that_contradicts_the_frames() {
     let once = |id: u8| {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-        assert_eq!(builder.push(NOW, None, None, &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(NOW, None, None, &[]), Ok(PushOutcome::Taken));
         let key = IdempotencyKey { id: [id; 16], content: 9, partitions: 1 };
         let batch = builder.build(None).unwrap().into_bytes();
         Command::AppendOnce { log: LOG, append_time: NOW, owner: BOB, key, batch }
@@ -167,7 +168,7 @@ fn conditional_appends_are_replayed_with_their_conflicts() {
     let mut without_producer = append_if(0, 0);
     if let Command::AppendIf { batch, .. } = &mut without_producer {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-        assert_eq!(builder.push(NOW, None, None, &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(NOW, None, None, &[]), Ok(PushOutcome::Taken));
         *batch = builder.build(None).unwrap().into_bytes();
     }
 

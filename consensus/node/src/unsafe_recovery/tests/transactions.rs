@@ -24,7 +24,7 @@ pub(super) fn apply(machines: &mut Machines, commands: Vec<Command>) -> Vec<Entr
         Entry { index, term: term.get(), context: context.into(), data, ..Entry::default() }
     };
     let entries: Vec<_> = (index.get() + 1..).zip(commands).map(entry).collect();
-    let committed = |entry: &Entry| Committed {
+    let committed = |entry: &Entry| CommittedEntry {
         index: RaftIndex(entry.index),
         term,
         token: None,

@@ -11,7 +11,7 @@ const TOKEN: u64 = 7;
 const MOMENT_MS: u64 = 20_000;
 const DAY: Duration = Duration::from_secs(86_400);
 
-impl Archived {
+impl ArchivedCluster {
     /// Takes a whole backup. Returns the last entry that it has of the log's group.
     async fn complete_backup(&self, name: &str, keep_ms: Option<u64>) -> RaftIndex {
         let name = name.to_owned();
@@ -65,7 +65,7 @@ impl Archived {
 /// Regression: retention and trims deleted the segments of backups within seconds.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_keeps_its_segments_until_it_is_deleted_or_expires() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     archived.back_up_one_more("always", None).await;
     archived.trim(1).await;
     archived.back_up_one_more("hour", Some(3_600_000)).await;
@@ -86,7 +86,7 @@ async fn a_backup_keeps_its_segments_until_it_is_deleted_or_expires() {
 /// Regression: a backup that could not be read was only an event, and the verdict stayed healthy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_manifest_keeps_everything_and_a_lost_one_what_the_checkpoints_have() {
-    let mut archived = Archived::start(|_| {}).await;
+    let mut archived = ArchivedCluster::start(|_| {}).await;
     archived.back_up_one_more("first", None).await;
     archived.back_up_one_more("second", None).await;
     archived.delete_backup("second").await;
@@ -113,7 +113,7 @@ async fn a_damaged_manifest_keeps_everything_and_a_lost_one_what_the_checkpoints
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unfinished_backup_keeps_its_segments_for_a_week() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     archived.cluster.append(archived.log, "first").await;
     archived.back_up().await;
     archived.back_up_one_more("moment", Some(MOMENT_MS)).await;
@@ -127,7 +127,7 @@ async fn an_unfinished_backup_keeps_its_segments_for_a_week() {
 /// Regression: retention removed records between the barrier and their upload, and the backup succeeded without them.
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_waits_until_a_running_backup_has_uploaded_its_records() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     let cluster = &archived.cluster;
     let log = archived.log;
     cluster.append(log, "job").await;
@@ -151,7 +151,7 @@ async fn retention_waits_until_a_running_backup_has_uploaded_its_records() {
 /// Regression: the backup had the positions of its barrier, but not the records that a trim had removed since.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_gives_up_its_cut_only_if_a_trim_has_removed_records_that_the_archive_lacks() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     let node = archived.cluster.node(0);
     let group = archived.cluster.group_of(archived.log);
     archived.back_up_one_more("first", None).await;
@@ -171,7 +171,7 @@ async fn a_backup_gives_up_its_cut_only_if_a_trim_has_removed_records_that_the_a
 /// barrier.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trim_waits_for_the_cut_of_a_backup() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     let cluster = &archived.cluster;
     let node = archived.cluster.node(0);
     let log = archived.log;

@@ -5,7 +5,7 @@ use crate::nodes::records::values_of;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_replica_copies_only_the_local_records_and_reads_the_others_from_the_archive() {
-    let mut archived = Archived::start(|_| {}).await;
+    let mut archived = ArchivedCluster::start(|_| {}).await;
     let cluster = &mut archived.cluster;
     let log = archived.log;
     let written: Vec<_> = (0..100).map(|number| format!("{number:3000}")).collect();

@@ -1,15 +1,15 @@
 //! The store loses objects that the node had verified, or fails for one channel.
 
-use tidelog_archive::{ArchivedSegment, Check};
+use tidelog_archive::{ArchivedSegment, CheckDepth};
 use tidelog_state::channels::settings::COMPACT;
 use tidelog_state::logs::LogCommand;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use super::*;
 
-impl Archived {
+impl ArchivedCluster {
     /// A node that keeps all of its records, which are archived, too.
     async fn with_two_copies() -> Self {
         let archived = Self::start(|_| {}).await;
@@ -33,7 +33,7 @@ impl Archived {
         let archive = self.archive();
         let mut end = Offset(0);
         for segment in archive.all_segments(log).await.unwrap() {
-            if segment.base == end && archive.verify(&segment, Check::Contents).await.is_ok() {
+            if segment.base == end && archive.verify(&segment, CheckDepth::Contents).await.is_ok() {
                 end = segment.end;
             }
         }
@@ -48,7 +48,7 @@ impl Archived {
         // The newest segment is never compacted.
         for (key, value) in [(b"key", Some(&b"secret"[..])), (b"key", None), (b"end", Some(b"newest"))] {
             let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-            assert_eq!(builder.push(TimestampMs(1), Some(key), value, &[]), Ok(Pushed::Taken));
+            assert_eq!(builder.push(TimestampMs(1), Some(key), value, &[]), Ok(PushOutcome::Taken));
             let batch = builder.build(None).unwrap().bytes().clone();
             let append_time = cluster.node(0).append_time();
             cluster
@@ -79,7 +79,7 @@ impl Archived {
 /// Regression: the node remembered its uploads. A backup succeeded although a lifecycle rule had deleted them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_uploads_what_the_store_has_lost_or_changed() {
-    let archived = Archived::with_two_copies().await;
+    let archived = ArchivedCluster::with_two_copies().await;
     archived.lose("/logs/").await;
     archived.back_up().await;
     assert_eq!(archived.whole_until(archived.log).await, Offset(20));
@@ -91,7 +91,7 @@ async fn a_backup_uploads_what_the_store_has_lost_or_changed() {
 /// Regression: a node that had never seen the directory of the archive took an empty mount point for a new one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_learns_from_the_catalogue_that_its_directory_must_have_an_archive() {
-    let mut archived = Archived::start(|config| "file:///archive/".clone_into(&mut config.url)).await;
+    let mut archived = ArchivedCluster::start(|config| "file:///archive/".clone_into(&mut config.url)).await;
     archived.cluster.knows(0, "the directory", |catalogue| catalogue.has_archive("file:///archive")).await;
     archived.cluster.stop(0).await;
     let empty = Arc::new(Store { is_mount_point: true, ..Store::default() });
@@ -104,7 +104,7 @@ async fn a_node_learns_from_the_catalogue_that_its_directory_must_have_an_archiv
 /// Regression: the local limits trusted an upload of long ago, and removed the only whole copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_node_reads_the_archived_copy_back_before_it_removes_its_own() {
-    let archived = Archived::with_two_copies().await;
+    let archived = ArchivedCluster::with_two_copies().await;
     archived.damage("/pieces/").await;
     archived.configure(archived.log, Setting::LocalRetentionBytes, SEGMENT_BYTES.into()).await;
     archived.until_removed(Offset(10)).await;
@@ -115,7 +115,7 @@ async fn the_node_reads_the_archived_copy_back_before_it_removes_its_own() {
 /// Regression: only the backup named the loss, and the cluster stayed healthy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_names_records_that_only_the_archive_had_until_an_operator_accepts_the_loss() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     let log = archived.log;
     archived.append(log).await;
     archived.back_up().await;
@@ -139,7 +139,7 @@ async fn a_backup_names_records_that_only_the_archive_had_until_an_operator_acce
 /// removal of one segment, and the node archived nothing of any channel again.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_failing_channel_does_not_stop_the_archiving_of_others() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     *archived.store.failing.lock().unwrap() = Some(format!("/logs/{}/", archived.log));
     archived.append(archived.log).await;
     archived.cluster.until("its uploads fail", || archived.metrics().archive_failures.get() > 0).await;
@@ -163,7 +163,7 @@ async fn one_failing_channel_does_not_stop_the_archiving_of_others() {
 /// segment, without the tombstone. With this one alone, a restore would bring the key back.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted_too() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     let archive = archived.archive();
     let [with_key, with_tombstone, _] = archived.compact_a_key_away().await;
     assert_eq!(archive.manifest(&with_key).await.unwrap().frames, None, "the archive has the original");
@@ -184,7 +184,7 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
 /// found nothing wrong.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_read_leads_to_a_drill_of_the_segment_in_which_it_failed() {
-    let archived = Archived::start(|_| {}).await;
+    let archived = ArchivedCluster::start(|_| {}).await;
     let node = archived.cluster.node(0);
     let log = archived.log;
     let [_, with_tombstone, newest] = archived.compact_a_key_away().await;
@@ -203,7 +203,7 @@ async fn a_failed_read_leads_to_a_drill_of_the_segment_in_which_it_failed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_report_shows_a_refused_checkpoint_until_the_store_takes_it() {
     let store = Arc::new(Store { failing: Mutex::new(Some(".checkpoint".to_owned())), ..Store::default() });
-    let archived = Archived::start(|config| config.objects = Arc::<Store>::clone(&store)).await;
+    let archived = ArchivedCluster::start(|config| config.objects = Arc::<Store>::clone(&store)).await;
     archived.append(archived.log).await;
     let fails = || archived.report().failing.is_some_and(|(_, error)| error.contains(".checkpoint"));
     archived.cluster.until("the report names the checkpoint", fails).await;

@@ -17,7 +17,7 @@ use tidelog_state::command::Command;
 use tidelog_state::outcome::Outcome;
 use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerId, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Records};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -106,7 +106,7 @@ impl Cluster {
 /// A batch with one record.
 pub(super) fn batch_of(value: &str, producer: Option<ProducerStamp>) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(builder.push(TimestampMs(1), None, Some(value.as_bytes()), &[]), Ok(Pushed::Taken));
+    assert_eq!(builder.push(TimestampMs(1), None, Some(value.as_bytes()), &[]), Ok(PushOutcome::Taken));
     builder.build(producer).unwrap().into_bytes()
 }
 

@@ -1,17 +1,19 @@
-//! Compacts the raft log, and keeps the entries that a follower needs after its snapshot.
+//! Compacts the raft log, but keeps the entries that a follower needs after its snapshot.
 //!
-//! Fetch, installation and catching up may each outlast many checkpoints. Without these entries, the follower would need
-//! the next snapshot as soon as it has installed one.
+//! A follower may need a long time to fetch and install a snapshot, and to catch up. Meanwhile the leader
+//! writes many checkpoints. If the leader compacted its raft log at each checkpoint, the follower would need
+//! the next snapshot as soon as it has installed the first.
 //!
-//! 1. A leader remembers the first snapshot that it sends to a follower. The follower finishes that one, even if its
-//!    export ends.
-//! 2. It keeps the later entries that the follower lacks, until the follower has caught up or is silent for long.
-//! 3. It drops them if the groups of the node would keep more than
-//!    [`catch_up_bytes_max`](crate::core::CoreLimits), or more than the disk has left. The follower then gets another
-//!    snapshot, and fetches only the new bytes.
+//! 1. A leader remembers the first snapshot that it sends to a follower. The follower finishes this snapshot,
+//!    even if the leader stops offering it meanwhile.
+//! 2. The leader keeps the later entries that the follower lacks, until the follower has caught up or is
+//!    silent for long.
+//! 3. The leader drops these entries if all raft groups of the node would keep more than
+//!    [`catch_up_bytes_max`](crate::core::CoreLimits), or more than the disk has left. The follower then gets
+//!    another snapshot, and fetches only the bytes that it does not have yet.
 //!
-//! These rules only delay a compaction, so no record depends on them. Sizes are known at checkpoints, so the limit is exact
-//! up to the entries between two of them.
+//! These rules only delay a compaction, so no record depends on them. The leader measures sizes only at
+//! checkpoints. So the limit may be off by the entries between two checkpoints.
 //!
 //! Not here: which snapshot a follower gets (`super::exports`).
 
@@ -31,11 +33,11 @@ const ENTRY_BYTES_MIN: u64 = 1024;
 /// The followers that catch up after a snapshot.
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
-    /// Each needs the entries after this index.
+    /// For each follower, the index after which it needs entries.
     followers: BTreeMap<u64, u64>,
     /// At each checkpoint: the last index, and the bytes that were appended until then.
     sizes: VecDeque<(u64, u64)>,
-    /// What the last compaction has kept for them.
+    /// The bytes that the last compaction has kept for these followers.
     bytes: u64,
 }
 
@@ -44,7 +46,7 @@ impl CatchUp {
         self.bytes
     }
 
-    /// Notes which followers need entries, and which.
+    /// Notes which followers catch up, and which entries each of them needs.
     pub(super) fn update(&mut self, raft: &RaftNode) {
         let base = raft.raw.store().terms.base().index.get();
         let state = raft.state();

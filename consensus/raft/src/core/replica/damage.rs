@@ -1,11 +1,17 @@
-//! Damaged entries in the raft log. A replica does not need the entries that it has applied.
+//! Lets a replica continue although applied entries in its raft log are damaged.
 //!
-//! 1. A start, a scrub or a read for a follower finds the damage. From then on, raft takes all applied
-//!    entries for compacted. A follower that needs one gets a snapshot.
-//! 2. As soon as a durable checkpoint covers them, the raft log drops them. Otherwise it could never delete
-//!    their files. Until then they stay, so that a start sees that entries after its checkpoint are lost.
+//! The replica itself no longer needs the entries that it has applied. So damage in these entries must not
+//! halt the replica. But it can no longer send them to a follower.
 //!
-//! The older checkpoint may not be usable afterwards, until the next checkpoint replaces it.
+//! 1. A start, a scrub (the background check of the disk) or a read for a follower finds the damage. From then
+//!    on, raft treats all applied entries as compacted. A follower that needs such an entry gets a snapshot.
+//! 2. As soon as a durable checkpoint covers these entries, the raft log drops them. Otherwise the raft log
+//!    could never delete their files. Until then the entries stay, so that a start sees that entries after
+//!    its checkpoint are lost.
+//!
+//! A replica keeps two checkpoints, so that it can fall back on the older one. After step 2, the raft log may
+//! lack the entries that follow the older checkpoint. That checkpoint is then unusable until the next
+//! checkpoint replaces it.
 //!
 //! Not here: damaged entries that are not applied. Reading them halts the replica (`crate::core::store`), and the
 //! node repairs them from other replicas.
@@ -22,7 +28,7 @@ use crate::raft_log::GroupWrite;
 /// Entries that the raft log must still drop.
 #[derive(Debug)]
 pub(super) struct Damage {
-    /// The last of them.
+    /// The last entry to drop.
     last: Option<RaftIndex>,
     /// The last entry in the newest durable checkpoint.
     covered: RaftIndex,
@@ -48,7 +54,7 @@ impl Damage {
         self.last = None;
     }
 
-    /// Does without all applied entries.
+    /// Makes raft treat all applied entries as compacted.
     pub(super) fn skip_applied(&mut self, raft: &mut RaftNode) {
         let applied = RaftIndex(raft.state().raft_log.applied);
         if raft.raw.mut_store().terms.compact(applied) {
@@ -56,7 +62,8 @@ impl Damage {
         }
     }
 
-    /// The same, if a read for a follower has failed because of damage or an unreadable block, and began with an applied entry.
+    /// Calls [`Self::skip_applied`] if a read for a follower began with an applied entry, and has failed because
+    /// of damage or an unreadable block.
     pub(super) fn check_read(&mut self, raft: &mut RaftNode, read: &LogRead, found: &ReadResult) {
         let Err(error) = found else { return };
         let log = &raft.state().raft_log;
@@ -77,6 +84,11 @@ impl Damage {
     ) {
         let Some(last) = self.last.filter(|last| *last <= self.covered) else { return };
         let log = &raft.state().raft_log;
+        debug_assert!(
+            last.get() <= log.applied,
+            "the raft log drops damaged entries only if they are applied"
+        );
+
         if log.persisted > last.get() {
             let first_kept = RaftIndex(last.get().saturating_add(1));
             effects.compactions.push(Compaction { group: raft.group, first_kept });

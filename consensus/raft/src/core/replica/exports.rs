@@ -1,8 +1,12 @@
-//! Snapshots for followers: which one they get, and when it is sent again.
+//! Decides which snapshot a follower gets, and when the leader sends it again.
 //!
-//! A follower gets a snapshot only if the snapshot's members include it, because it would refuse
-//! any other. If the newest checkpoint is older than the follower's membership, the leader requests
-//! a newer one.
+//! A follower needs a snapshot if the leader's raft log no longer has the entries that the follower lacks.
+//! The leader then **exports** a checkpoint: it keeps the checkpoint's files, so that the follower can fetch
+//! them.
+//!
+//! A follower refuses a snapshot whose members do not include it. So if the follower was added after the
+//! newest checkpoint, the leader requests a newer checkpoint. If the follower has not caught up after
+//! `snapshot_retry` ticks, the leader sends a snapshot again.
 //!
 //! Not here: the data of a snapshot ([`SnapshotData`]), its files (`crate::snapshot`), and the
 //! entries after it (`super::catch_up`).

@@ -1,17 +1,22 @@
-//! Limits the bytes that a leader has sent to a follower, and that are not durable there.
+//! Limits the bytes that a leader has sent to a follower, and that are not durable there yet.
 //!
-//! A quorum commits without a slow follower, so clients do not wait for it. What it cannot take must stay in the leader's raft
-//! log, and not in the memory of either node. raft counts only messages, so this file turns bytes into messages:
+//! A quorum commits without a slow follower, so clients do not slow down for that follower. The entries that
+//! it cannot take must wait in the leader's raft log, and not in the memory of either node. raft limits only
+//! the number of messages, so this file converts bytes into messages:
 //!
-//! 1. A follower that lacks at most `inflight_bytes_max` may have `inflight_max` messages in flight.
-//! 2. Any other follower may have as many full messages in flight as fit into these bytes.
-//! 3. A follower at its limit gets an append without entries for each heartbeat response. raft itself would send one more
-//!    full message each time. etcd's raft has the same rule, and calls the limit `MaxInflightBytes`.
-//! 4. The same holds for a follower whose probe is unanswered. raft itself would repeat the probe with each heartbeat, and
-//!    a link that needs longer than that for one message would carry nothing else.
+//! 1. If the entries that a follower lacks have at most `inflight_bytes_max` bytes in all, the follower may
+//!    have `inflight_max` messages in flight.
+//! 2. Any other follower may have as many full messages in flight as fit into `inflight_bytes_max`.
+//! 3. A follower at its limit gets an append without entries for each heartbeat response. raft itself would
+//!    send one more full message each time. etcd's raft has the same rule, and calls the limit
+//!    `MaxInflightBytes`.
+//! 4. Rule 3 also holds while a probe is unanswered. A probe is an append by which raft finds the end of the
+//!    follower's log. raft itself would repeat the probe with each heartbeat. A link that needs longer than a
+//!    heartbeat interval for one message would then carry nothing else.
 //!
-//! Nothing here decides which entries a follower has. If appends were lost, it rejects the empty one, and raft repeats them.
-//! If responses were lost, it acknowledges the empty one, and with it all earlier entries.
+//! Nothing here decides which entries a follower has. If appends were lost, the follower rejects the empty
+//! append, and raft repeats the lost appends. If responses were lost, the follower acknowledges the empty
+//! append, and with it all earlier entries.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState};

@@ -1,25 +1,29 @@
-//! Hibernation: idle groups cost nothing.
+//! Hibernation: an idle raft group stops its timers and heartbeats.
 //!
-//! A leader proposes hibernation after [`Ticks::hibernate_after`](crate::core::Ticks) idle ticks,
-//! if all followers and learners have its whole log. The proposal is a heartbeat whose context is a
-//! marker and the last index. A follower agrees if it has exactly this log, durable and known to be
-//! committed. It answers with the same context and stops its clock. Any other follower answers
-//! without the context. After all have agreed, the leader stops its clock too. From then on the
-//! group has no heartbeats and no timers.
+//! A node may have many idle raft groups. Their heartbeats would cost processor time and traffic, although
+//! nothing happens.
+//!
+//! So a leader proposes hibernation after [`Ticks::hibernate_after`](crate::core::Ticks) idle ticks, if all
+//! followers and learners have its whole log. The proposal is a heartbeat whose context is a marker and the
+//! last index. A follower agrees if it has exactly this log, durable and known to be committed, and if no
+//! write, proposal, read or snapshot is pending there. It answers with the same context and stops its clock.
+//! Any other follower answers without the context. After all have agreed, the leader stops its clock too. From
+//! then on the raft group has no heartbeats and no timers.
 //!
 //! ```text
 //! Awake --idle long enough, asks--> Asking --all agreed--> Asleep
 //!   ^------ timeout, or no longer idle --------'              |
 //!   '------ any event ----------------------------------------'
 //! ```
-//! These events wake a replica: a message, a proposal, a read, a leadership transfer, a membership
-//! change, and a lost connection. For a follower, only the connection to the leader counts; for a
-//! leader, that to any member. The leader's entries and heartbeats wake the followers.
+//! These events wake a replica: a message (except a late response that leaves the leader idle), a proposal, a
+//! read, a leadership transfer, a membership change, and a lost connection. For a follower, only the connection
+//! to the leader counts; for a leader, the connection to any member. The leader's entries and heartbeats wake
+//! the followers.
 //!
-//! A follower that missed the proposal, or woke alone, reaches its election timeout and requests
-//! pre-votes. They wake all members. Then the leader sends heartbeats again, or the members elect a
-//! new one. A learner that restarts in a hibernated group does the same, although it gets no votes:
-//! it does not know the leader yet.
+//! A follower that is awake while its leader sleeps reaches its election timeout, and requests pre-votes. These
+//! requests wake the voters. Then the leader sends heartbeats again, or the members elect a new one. A learner
+//! that restarts in a hibernated raft group does the same, although it gets no votes: it does not know the
+//! leader yet.
 //!
 //! Why this is safe: hibernation only stops clocks. Terms, votes, entries and commits follow the
 //! same rules, and linearizable reads still ask a quorum (there is no lease). The cost: a leader
@@ -136,6 +140,8 @@ fn is_mark(context: &[u8]) -> bool {
 
 /// Proposes hibernation to all followers of an idle leader. Returns the state until they agree.
 pub(super) fn propose(raft: &mut RaftNode) -> Hibernation {
+    debug_assert!(is_idle(raft), "only an idle leader proposes hibernation");
+
     let raft = &mut raft.raw.raft;
     let followers: BTreeSet<u64> = raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != raft.id).collect();
     let last = raft.raft_log.last_index();

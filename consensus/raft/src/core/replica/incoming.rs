@@ -1,26 +1,27 @@
-//! Installation of a snapshot: metadata received, files staged, snapshot installed.
+//! The states of a follower that gets a snapshot: metadata received, files staged, snapshot installed.
+//!
+//! raft drops its log and members as soon as it gets a snapshot, but the files may need a long time to arrive,
+//! or may never arrive. So the core holds the snapshot message back until all files are *staged*: fetched into
+//! a separate directory, and verified. A newer message for the same snapshot replaces the held message, because
+//! raft takes only messages of the current term.
 //!
 //! ```text
-//! None --metadata--> Fetching --Staged::Ready, stepped--> Installing --SnapshotInstalled--> None
-//!                     ^   | '------Staged::Failed, or outdated---------------------------------^
+//! None --metadata--> Fetching --files staged, stepped---> Installing --SnapshotInstalled--> None
+//!                     ^   | '------staging failed, or outdated---------------------------------^
 //!                     '---' metadata of a newer term: its leader refuses the older one
 //! ```
-//! raft drops its log and members as soon as it gets a snapshot. So the core gives raft the
-//! snapshot message only after all files are staged and verified. Until then the core keeps the
-//! message. A newer message for the same snapshot replaces it, because raft takes only messages of
-//! the current term.
 //!
-//! During the installation raft's log starts after its applied index. Until the installation is
-//! reported as finished, the replica takes only heartbeats of the current term, and its clock
-//! stops. A campaign would need entries that are gone. A new term would write a hard state, and the
-//! installation, which clears the raft log, would undo that.
+//! During the installation, raft's log starts after its applied index. So the replica stops its clock, and
+//! takes only heartbeats that begin no new term, until the installation is finished. A campaign would need
+//! entries that are gone. A new term would write raft's hard state (term, vote and commit index), and the
+//! installation would undo that write when it clears the raft log.
 
 use raft::eraftpb::{Message, MessageType};
 use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::raft_node::RaftNode;
-use crate::core::io::{Effects, FetchSnapshot, Staged};
+use crate::core::io::{Effects, SnapshotFetch, StagingOutcome};
 use crate::core::snapshot_metadata::SnapshotData;
 use crate::core::start::entry_id;
 use crate::core::status::SnapshotPhase;
@@ -29,7 +30,7 @@ use crate::raft_log::InstallMark;
 
 /// State of a snapshot installation.
 #[derive(Debug)]
-pub(super) enum Incoming {
+pub(super) enum IncomingSnapshot {
     /// No snapshot.
     None,
     /// The files are being staged. The message is stepped afterwards.
@@ -48,7 +49,7 @@ pub(super) enum Incoming {
     },
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     pub(super) const fn is_installing(&self) -> bool {
         matches!(self, Self::Installing { .. })
     }
@@ -91,7 +92,7 @@ impl Incoming {
         }
 
         *self = Self::Fetching { snapshot: id, digest: data.digest, held: Box::new(message) };
-        effects.fetches.push(FetchSnapshot {
+        effects.fetches.push(SnapshotFetch {
             group,
             from,
             snapshot: id,
@@ -105,7 +106,7 @@ impl Incoming {
         &mut self,
         raft: &mut RaftNode,
         snapshot: EntryId,
-        result: Staged,
+        result: StagingOutcome,
         effects: &mut Effects,
     ) {
         let Self::Fetching { snapshot: fetching, held, .. } = self else { return };
@@ -114,8 +115,8 @@ impl Incoming {
         }
 
         let held = match result {
-            Staged::Ready => (**held).clone(),
-            Staged::Failed => {
+            StagingOutcome::Ready => (**held).clone(),
+            StagingOutcome::Failed => {
                 *self = Self::None;
                 effects.abandoned.push(raft.group);
                 return;
@@ -164,7 +165,7 @@ mod tests {
     fn only_the_staged_snapshot_is_installed() {
         let snapshot = |index| EntryId { index: RaftIndex(index), term: Term(2) };
         let held = Box::default();
-        let mut incoming = Incoming::Fetching { snapshot: snapshot(7), digest: 5, held };
+        let mut incoming = IncomingSnapshot::Fetching { snapshot: snapshot(7), digest: 5, held };
         assert_eq!(
             incoming.install(snapshot(8)).unwrap_err(),
             check(false, GroupInvariant::InstallsStaged, 8_u64, 7).unwrap_err()

@@ -1,19 +1,19 @@
-//! Planned transfer of leadership.
+//! Transfers leadership to another voter, with only a short pause of writes.
 //!
-//! While raft transfers leadership, it takes no proposals until the target has the whole log and is
-//! elected. A lagging target would block writes until it has caught up, or until raft gives up
-//! after an election timeout. So the leader continues to work, and starts the transfer only after
-//! the target has all entries committed before the last tick.
+//! While raft transfers leadership, it takes no proposals until the target has the whole log and is elected
+//! (section 3.10 of [Ongaro's thesis](https://github.com/ongardie/dissertation)). A lagging target would block
+//! writes until it has caught up, or until raft gives up after an election timeout. So the leader continues to
+//! work. It starts the transfer only after the target has all entries that were committed before the last tick.
+//! If the target does not get that far within an election timeout, the request expires.
 //!
-//! A proposal during the transfer fails with `NotLeader` and no leader. The proposer learns the new
-//! leader when it is known.
+//! A proposal during the transfer fails with `NoLeader`. The proposer learns the new leader when it is known.
 
 use raft::ProgressState;
 use raft::eraftpb::MessageType;
 use tidelog_wire::ids::NodeId;
 
 use super::raft_node::RaftNode;
-use crate::core::io::Outgoing;
+use crate::core::io::OutgoingMessage;
 
 /// A transfer that waits for its target to catch up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl RaftNode {
     /// Last message of a leader that stops: tells the most up-to-date voter to campaign at once.
     /// `None` if this replica does not lead, or if that voter lacks entries. Then the election
     /// timeout decides.
-    pub(super) fn final_message(&mut self) -> Option<Outgoing> {
+    pub(super) fn final_message(&mut self) -> Option<OutgoingMessage> {
         if self.is_leader() {
             self.transfer(self.transfer_target(None));
         }

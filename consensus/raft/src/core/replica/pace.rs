@@ -1,7 +1,9 @@
 //! Decides which followers have caught up.
 //!
-//! Such a follower has on disk all entries that were committed one to two periods of
-//! [`Ticks::election_min`](crate::core::Ticks) ago.
+//! A learner (a replica without a vote) may become a voter only after it has caught up, or it could stop its
+//! raft group from committing. But under load, even a healthy follower often lacks the newest entries. So the
+//! leader compares with an older commit index. A follower has caught up if it has persisted all entries that
+//! were committed one to two periods of [`Ticks::election_min`](crate::core::Ticks) ago.
 //!
 //! Not here: a leader whose own disk is behind (`slow_disk`).
 
@@ -12,7 +14,7 @@ use super::raft_node::RaftNode;
 
 /// Earlier commit indexes of a leader.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct CommitHistory {
     /// Index committed one to two periods ago.
     settled: u64,
     /// Index committed at the start of the current period.
@@ -23,7 +25,7 @@ pub(super) struct Pace {
     ticked: u64,
 }
 
-impl Pace {
+impl CommitHistory {
     /// The leader's commit index at the last tick.
     pub(super) const fn committed_before(&self) -> u64 {
         self.ticked

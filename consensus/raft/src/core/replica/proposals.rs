@@ -1,8 +1,10 @@
-//! Proposals on their way into raft.
+//! Collects proposals, and gives them to raft in batches.
 //!
-//! They wait for the next collection, which gives them to raft in batches of one message.
+//! If raft got each proposal alone, it would send a message for each. So proposals wait until the runtime next
+//! collects the core's output. Then raft gets them in batches of the size of one message. A proposal is refused
+//! at once if it would exceed a limit of the node.
 //!
-//! Not here: what became of them ([`Tokens`]).
+//! Not here: the result of a proposal that raft has taken ([`Tokens`]).
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
@@ -120,9 +122,11 @@ fn propose(batch: Vec<(Token, Entry)>, raft: &mut RaftNode, tokens: &mut Tokens,
 
     // raft would replace the change by an empty entry while another may be pending.
     let possible = !(changes && raft.state().has_pending_conf());
+    let last_before = raft.state().raft_log.last_index();
     if raft.is_leader() && possible && raft.change(|raw| raw.step(message)).is_ok() {
         let next = raft.state().raft_log.last_index().saturating_add(1);
         let first = next.saturating_sub(u64::try_from(batch.len()).unwrap_or(0));
+        debug_assert_eq!(first, last_before + 1, "raft appends exactly one entry for each proposal");
         for (token, index) in batch.into_iter().zip(first..) {
             tokens.note(index, raft.state().term, token);
         }

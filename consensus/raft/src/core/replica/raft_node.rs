@@ -1,9 +1,11 @@
-//! raft, with what every part of a replica needs beside it: members, clock, settings.
+//! A wrapper around raft that adds the members, the clock and the settings of one replica.
 //!
-//! The parts of a replica see this type, and nothing of each other.
+//! The parts of a replica (proposals, snapshots, hibernation and others) all need this state, but the parts
+//! must not depend on each other. So they share only [`RaftNode`].
 //!
-//! Everything that may change raft's term, role or leader goes through [`RaftNode::change`], which
-//! then sets the election timeout.
+//! raft draws a random election timeout whenever its term, role or leader changes, and the simulator could
+//! not repeat that. So each call that may change them goes through [`RaftNode::change`], which then sets our
+//! own timeout.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +19,7 @@ use super::timeouts::Timeouts;
 use crate::core::config::{CoreLimits, ReplicaStart, Ticks};
 use crate::core::delays::Delays;
 use crate::core::error::HaltReason;
-use crate::core::io::{Lane, LogRead, Outgoing};
+use crate::core::io::{Lane, LogRead, OutgoingMessage};
 use crate::core::members::{check_members, decode_entry, members_of};
 use crate::core::membership::Membership;
 use crate::core::memory::Memory;
@@ -206,9 +208,9 @@ impl RaftNode {
     }
 
     /// Destination and stream of a message. `None` if no node is known for the recipient.
-    pub(super) fn outgoing(&self, message: Message) -> Option<Outgoing> {
+    pub(super) fn outgoing(&self, message: Message) -> Option<OutgoingMessage> {
         let to = self.membership.node_of(ReplicaId(message.to))?;
-        Some(Outgoing { to, group: self.group, lane: lane_of(message.get_msg_type()), message })
+        Some(OutgoingMessage { to, group: self.group, lane: lane_of(message.get_msg_type()), message })
     }
 }
 
@@ -218,13 +220,13 @@ const fn lane_of(kind: MessageType) -> Lane {
     if is_append { Lane::Append } else { Lane::Control }
 }
 
-// Changing the members of a group: the leader proposes an entry, and every replica applies it.
+// Changing the members of a raft group: the leader proposes an entry, and every replica applies it.
 //
 // 1. The leader checks `Input::ChangeMembers` against the current members.
 //    It refuses a change while an earlier one may still be unapplied in the log, because raft
 //    would replace the second change by an empty entry.
 // 2. When the committed entry goes to apply, raft learns the change. The new members go along
-//    (`Committed::members`) for later checkpoints.
+//    (`CommittedEntry::members`) for later checkpoints.
 // 3. A replica that was removed no longer campaigns or takes part. A **leader** that removes
 //    itself tells its most up-to-date voter to campaign, and becomes a follower. Otherwise raft
 //    would still count it as a member and stop the process when it finds that it is none.
@@ -253,6 +255,18 @@ impl RaftNode {
         };
         let conf = progress.conf().to_conf_state();
         self.is_leader() && most_keep(&conf.voters) && most_keep(&conf.voters_outgoing)
+    }
+
+    /// Whether this leader knows that a majority of the voters has persisted the entries up to `index`. A joint
+    /// configuration needs a majority of the old voters too.
+    pub(super) fn is_on_quorum(&self, index: u64) -> bool {
+        let progress = self.raw.raft.prs();
+        let has_entry = |voter: &&u64| progress.get(**voter).is_some_and(|peer| peer.matched >= index);
+        let most_have =
+            |voters: &[u64]| voters.is_empty() || voters.iter().filter(has_entry).count() * 2 > voters.len();
+
+        let conf = progress.conf().to_conf_state();
+        most_have(&conf.voters) && most_have(&conf.voters_outgoing)
     }
 
     /// Whether the replica is a former member.

@@ -1,12 +1,17 @@
-//! Open read-index rounds and the reads that wait for them.
+//! Matches the responses of read-index rounds with the reads that wait for them.
 //!
-//! All reads between two readies share one round. The round's context contains the replica, the
-//! boot epoch and a round number. So a response to another replica's round, or to a round before a
-//! restart, is never taken for a current one: its old index would hide acknowledged records from a
-//! read. A replica that is restarted within a running node uses a new range of round numbers.
+//! A read must see everything that was acknowledged before it. So a replica first asks the leader for its
+//! commit index, and the leader confirms with a quorum that it still leads. That is one **round** (section 6.4
+//! of [Ongaro's thesis](https://github.com/ongardie/dissertation)). All reads that arrive before the runtime
+//! next collects the core's output share one round.
 //!
-//! raft drops a round silently if there is no leader, or if the leader has not committed in its
-//! term. The caller retries after a deadline. Here new rounds replace the oldest ones.
+//! A late response to an older round has an old index, which would hide acknowledged records from a read. So
+//! the context of a round contains the replica, the boot epoch (a counter of the node's starts) and a round
+//! number. A response to another replica's round, or to a round before a restart, then matches no current
+//! round. A replica that restarts within a running node uses a new range of round numbers.
+//!
+//! raft drops a round silently if there is no leader, or if the leader has not committed in its term. The
+//! caller retries after a deadline. At the limit of open rounds, a new round replaces the oldest round.
 
 use std::collections::BTreeMap;
 

@@ -1,19 +1,27 @@
 //! Turns raft's output into effects, and decides which message may leave when.
 //!
-//! - A **leader's** messages leave at once. Its own disk is only one of the quorum, and raft counts
-//!   it only after its write is reported as durable.
-//! - A **follower's** or **candidate's** messages promise data of the same ready or an earlier one.
-//!   They wait until *all* readies up to their own are durable. If they waited for their own ready
-//!   only, a repeated append could be acknowledged before its first copy is on disk.
-//! - Exception: a heartbeat response promises no entry. It leaves at once if the current term and
-//!   vote are durable, so heartbeats never wait for a disk.
-//! - A response reports the commit index that the replica would know after a restart. The leader
-//!   uses it to decide when a removed replica is no longer needed.
-//! - Term and vote go into the raft log **and then** into the votes file. A hard state that changes
-//!   only the commit index promises nothing and is written with the next batch.
-//! - The entries of a ready are served from memory from now on, before they are on disk.
-//! - Committed entries go to apply as they come. If apply has too many bytes pending, it gets one
-//!   entry at a time, and then none until it reports progress.
+//! A vote or an acknowledgement is a promise. If the message left before its data is on disk, a crash could
+//! break the promise: a replica could vote twice, or lose a committed entry. But a message that waits without
+//! need adds a sync to each write. raft returns its output in batches, called **readies**. The rules for them
+//! are:
+//!
+//! - A **leader's** messages leave at once, if its term and vote are durable. Only the single voter of a raft
+//!   group can lead before that. The leader's own disk is only one of the quorum, and raft counts that disk
+//!   only after the write is reported as durable (section 10.2.1 of [Ongaro's
+//!   thesis](https://github.com/ongardie/dissertation)).
+//! - A **follower's** or **candidate's** messages promise data of the same ready or of an earlier ready. They
+//!   wait until *all* readies up to their own are durable. If they waited for their own ready only, a
+//!   repeated append could be acknowledged before its first copy is on disk.
+//! - Exception: a heartbeat response promises no entry. It leaves at once if the current term and vote are
+//!   durable, so heartbeats never wait for a disk.
+//! - A response reports the commit index that the replica would know after a restart. The leader uses this
+//!   index to decide when a removed replica is no longer needed.
+//! - Term and vote go into the raft log **and then** into the votes file, a second copy by which a start
+//!   notices a loss. A new commit index promises nothing, and is written with the next batch. Only the commit
+//!   of a membership change is synced at once.
+//! - The entries of a ready are served from memory at once, before they are on disk.
+//! - Committed entries go to apply as they come. If apply has too many bytes pending, each ready gives it only
+//!   one entry. A ready that would have nothing but committed entries then waits until apply reports progress.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +33,11 @@ use tidelog_engine::replica::EntryId;
 use tidelog_engine::seeded;
 use tidelog_wire::ids::{LogId, RaftIndex, ReplicaId, Term};
 
-use super::{Held, Replica, flow_control};
+use super::{PendingReady, Replica, flow_control};
 use crate::core::error::HaltReason;
 use crate::core::io::{
-    Answer, ApplyTask, Committed, Effects, InstallSnapshot, LeaderChange, Outgoing, Reply, WriteAhead,
+    Answer, ApplyTask, CommittedEntry, Effects, LeaderChange, OutgoingMessage, Reply, SnapshotInstallation,
+    WriteAheadRequest,
 };
 use crate::core::members::members_of;
 use crate::core::propose_error::ProposeError;
@@ -50,7 +59,7 @@ pub(in crate::core) struct PendingPersist {
     pub(in crate::core) number: u64,
     pub(in crate::core) writes: Vec<GroupWrite>,
     pub(in crate::core) votes: Vec<Vote>,
-    pub(in crate::core) ahead: Vec<WriteAhead>,
+    pub(in crate::core) ahead: Vec<WriteAheadRequest>,
 }
 
 impl Replica {
@@ -96,6 +105,9 @@ impl Replica {
     }
 
     fn settle(&mut self, ready: u64, vote: (u64, u64)) {
+        debug_assert!(vote.0 >= self.durable_vote.0, "the durable term never decreases");
+
+        let committed_before = self.raft.state().raft_log.committed;
         self.raft.change(|raw| raw.on_persist_ready(ready));
         self.durable_vote = vote;
         if seeded!(AckBeforeQuorum) && self.raft.is_leader()
@@ -104,6 +116,16 @@ impl Replica {
             let persisted = self.raft.state().raft_log.persisted;
             self.raft.raw.raft.raft_log.commit_to(persisted);
         }
+
+        let committed = self.raft.state().raft_log.committed;
+        debug_assert!(
+            committed == committed_before || self.raft.is_leader(),
+            "a follower learns of commits from other replicas, never from its own disk"
+        );
+        debug_assert!(
+            committed == committed_before || self.raft.is_on_quorum(committed),
+            "a leader commits entry {committed} only after a quorum has persisted it"
+        );
     }
 
     /// Turns all pending output of raft into effects.
@@ -143,6 +165,13 @@ impl Replica {
         if !self.is_switching() {
             self.damage.drop_covered(&self.raft, &mut write, &self.seen_hard, effects);
         }
+        debug_assert!(
+            vote.is_none_or(|vote| write
+                .hard_state
+                .as_ref()
+                .is_some_and(|hard| hard.term == vote.term.get())),
+            "the raft log gets each term that the votes file gets, in the same persist"
+        );
         if !write.is_empty() {
             pending.ahead.extend(self.write_ahead(&write));
             pending.writes.push(write);
@@ -154,11 +183,39 @@ impl Replica {
         effects.log_reads.append(&mut self.raft.raw.mut_store().backlog().ask(group, term));
         self.exports.request(&self.raft, effects);
         self.report_leader(effects);
+        self.assert_consistent();
         Ok(())
     }
 
+    /// Checks in debug builds what holds after each collection.
+    fn assert_consistent(&self) {
+        let log = &self.raft.state().raft_log;
+        let store = self.raft.raw.store();
+        debug_assert!(log.applied <= self.emitted, "only entries that went to apply count as applied");
+        debug_assert!(self.emitted <= log.committed, "only committed entries go to apply");
+        debug_assert_eq!(
+            self.applying.is_empty(),
+            log.applied == self.emitted,
+            "a task of apply is open exactly while some of its entries are not applied"
+        );
+        debug_assert!(
+            !self.incoming.is_installing() || !self.held.is_empty(),
+            "the response to a snapshot waits until the snapshot is installed"
+        );
+
+        // During an installation the store begins after the snapshot, which is neither durable nor applied yet.
+        debug_assert!(
+            self.is_switching() || store.tail.first() <= log.persisted.saturating_add(1),
+            "an entry stays in memory until it is durable"
+        );
+        debug_assert!(
+            self.is_switching() || store.terms.base().index.get() <= log.applied,
+            "compaction drops only applied entries"
+        );
+    }
+
     /// The request to write ahead, if `write` has large batches and the group has several voters.
-    fn write_ahead(&self, write: &GroupWrite) -> Option<WriteAhead> {
+    fn write_ahead(&self, write: &GroupWrite) -> Option<WriteAheadRequest> {
         let bytes_min = self.raft.limits.write_ahead_bytes?;
         // A request makes the log writer wait for apply, so none is made in vain.
         if write.entries.iter().map(entry_bytes).sum::<u64>() < bytes_min
@@ -184,7 +241,7 @@ impl Replica {
 
         let tail = &self.raft.raw.store().tail;
         let unapplied = tail.slice(applied.saturating_add(1), last.saturating_add(1), u64::MAX)?;
-        Some(WriteAhead { group: self.raft.group, logs, unapplied })
+        Some(WriteAheadRequest { group: self.raft.group, logs, unapplied })
     }
 
     fn begin_reads(&mut self) {
@@ -240,6 +297,23 @@ impl Replica {
             && raft.raft_log.unstable_snapshot().is_none()
     }
 
+    /// Checks in debug builds that `hard` may be written after the previous hard state.
+    fn assert_follows_last_hard_state(&self, hard: &HardState) {
+        let last = &self.seen_hard;
+        let raft = self.raft.state();
+        debug_assert_eq!(
+            (hard.term, hard.vote),
+            (raft.term, raft.vote),
+            "the disk gets raft's term and vote"
+        );
+        debug_assert!(hard.term >= last.term, "the term never decreases");
+        debug_assert!(hard.commit >= last.commit, "the commit index never decreases");
+        debug_assert!(
+            hard.term > last.term || last.vote == 0 || hard.vote == last.vote,
+            "a replica votes at most once in a term"
+        );
+    }
+
     fn take(
         &mut self,
         mut ready: Ready,
@@ -254,6 +328,7 @@ impl Replica {
         }
         if let Some(hard) = ready.hs() {
             let hard = if seeded!(SkipVoteWrite) { &HardState { vote: 0, ..hard.clone() } } else { hard };
+            self.assert_follows_last_hard_state(hard);
             if (hard.term, hard.vote) != (self.seen_hard.term, self.seen_hard.vote) {
                 must_sync = true;
                 let voted = (hard.vote != 0).then_some(ReplicaId(hard.vote));
@@ -281,6 +356,10 @@ impl Replica {
             self.raft.raw.mut_store().append(&entries)?;
             if let Some(first) = entries.first() {
                 write.entries.retain(|held| held.index < first.index);
+                debug_assert!(
+                    write.entries.last().is_none_or(|last| last.index + 1 == first.index),
+                    "the entries of one write have no gap"
+                );
             }
             write.entries.extend(entries);
         }
@@ -307,9 +386,11 @@ impl Replica {
         if let Some(persist) = persist {
             let since = self.raft.clock;
             let commit = if self.unsaved.is_none() { self.seen_hard.commit } else { 0 };
-            let held = Held { persist, ready: ready_number, vote, commit, install, since, messages: held };
+            let held =
+                PendingReady { persist, ready: ready_number, vote, commit, install, since, messages: held };
             self.held.push_back(held);
         } else {
+            debug_assert_eq!(vote, self.durable_vote, "a new term or vote always waits for a write");
             self.settle(ready_number, vote);
             for message in held {
                 effects.sends.extend(self.answer(message));
@@ -319,7 +400,19 @@ impl Replica {
     }
 
     /// Prepares a message that may leave now. Responses report the durable commit index.
-    fn answer(&self, mut message: Message) -> Option<Outgoing> {
+    fn answer(&self, mut message: Message) -> Option<OutgoingMessage> {
+        debug_assert!(
+            message.get_msg_type() != MessageType::MsgRequestVote
+                || self.is_vote_durable(message.term, self.raft.id.get()),
+            "a candidate asks for votes only after its own vote is durable"
+        );
+        debug_assert!(
+            message.get_msg_type() != MessageType::MsgRequestVoteResponse
+                || message.reject
+                || self.is_vote_durable(message.term, message.to),
+            "a vote leaves only after it is durable"
+        );
+
         if matches!(
             message.get_msg_type(),
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
@@ -327,6 +420,11 @@ impl Replica {
             message.commit = message.commit.min(self.durable_commit);
         }
         self.raft.outgoing(message)
+    }
+
+    /// Whether the disk has the vote for `candidate` in `term`, or a later term.
+    fn is_vote_durable(&self, term: u64, candidate: u64) -> bool {
+        self.durable_vote.0 > term || self.durable_vote == (term, candidate)
     }
 
     /// Sends the messages that may leave at once, and returns those that must wait.
@@ -339,8 +437,8 @@ impl Replica {
         let vote_is_durable = (self.raft.state().term, self.raft.state().vote) == self.durable_vote;
         let mut held = Vec::new();
         for message in at_once {
-            // A leader is elected by a durable candidacy, so its vote is always durable. If it were
-            // not, its messages would belong to a term that it could forget.
+            // The only voter of a raft group leads before its vote is durable. Its messages must wait, because
+            // they belong to a term that it could forget. Any other leader was elected with a durable vote.
             if vote_is_durable {
                 effects.sends.extend(self.raft.outgoing(message));
             } else {
@@ -369,9 +467,19 @@ impl Replica {
     fn hand_to_apply(&mut self, ready: &mut Ready, effects: &mut Effects) -> Result<(), HaltReason> {
         let committed = ready.take_committed_entries();
         let Some(last) = committed.last().map(|entry| entry.index) else { return Ok(()) };
+        debug_assert_eq!(
+            committed.first().map(|entry| entry.index),
+            Some(self.emitted + 1),
+            "apply gets each entry once, in order and without a gap"
+        );
+        debug_assert!(
+            last <= self.raft.state().raft_log.persisted,
+            "apply gets only entries that are durable here"
+        );
+
         let group = self.raft.group;
         let mut bytes = 0u64;
-        let mut entries: Vec<Committed> = Vec::with_capacity(committed.len());
+        let mut entries: Vec<CommittedEntry> = Vec::with_capacity(committed.len());
 
         for entry in committed {
             bytes += entry_bytes(&entry);
@@ -389,7 +497,7 @@ impl Replica {
                     .extend(open.map(|token| Reply::failed(token, ProposeError::MayHaveCommitted { group })));
             })?;
 
-            entries.push(Committed {
+            entries.push(CommittedEntry {
                 index: RaftIndex(entry.index),
                 term: Term(entry.term),
                 token: decided.committed,
@@ -414,6 +522,8 @@ impl Replica {
         let metadata = snapshot.get_metadata();
         let id = entry_id(metadata.index, metadata.term);
         let mark = self.incoming.install(id).map_err(|found| found.of(self.raft.group, id.index))?;
+        debug_assert!(id.index.get() >= self.emitted, "a snapshot includes all entries that went to apply");
+
         let conf = metadata.get_conf_state().clone();
         self.raft.raw.mut_store().restart_at(id, conf.clone());
 
@@ -423,7 +533,7 @@ impl Replica {
         self.damage.replaced();
         write.entries.clear();
         write.install = InstallChange::Set(mark);
-        effects.installs.push(InstallSnapshot {
+        effects.installs.push(SnapshotInstallation {
             group: self.raft.group,
             mark,
             hard_state: self.seen_hard.clone(),

@@ -3,13 +3,19 @@
 //! A slow disk of a follower delays no write, because a quorum acknowledges without it. A slow disk of the **leader**
 //! delays every write: the leader applies, and so acknowledges, only entries that are durable on its own disk.
 //!
-//! 1. Under load, writes wait on all nodes, and another leader would be no faster. So a write is **late** only compared with
-//!    the others: they have committed its entry, and it still waits here after [`Ticks::late_write`](crate::core::Ticks)
-//!    plus [`SLOWER_FACTOR`] times the time that they needed.
-//! 2. A healthy disk under load has late writes too: one sync may wait until the file system has written the data of other files.
-//!    So a late write only begins a **stall**, which ends when a newer write is durable in time.
-//! 3. Each tick of a stall in which committed entries wait adds to the **delay**. Each tick outside of a stall subtracts
-//!    from it. The disk is slow once the delay reaches [`Ticks::slow_disk`](crate::core::Ticks).
+//! 1. Under load, writes wait on all nodes, and another leader would be no faster. So the leader compares
+//!    itself with its followers. A write is **late** if the followers have committed its entry, and the write
+//!    has taken longer than [`Ticks::late_write`](crate::core::Ticks) plus [`SLOWER_FACTOR`] times the time
+//!    that the followers needed. If the followers were very slow too, only a part of their time is multiplied.
+//! 2. A healthy disk under load has late writes too: one sync may wait until the file system has written the
+//!    data of other files. So a late write only begins a **stall**. The stall ends when a newer write is
+//!    durable in time.
+//! 3. A counter, the **delay**, sums up how long the disk has held up clients. Each tick of a stall in which
+//!    committed entries wait adds to the delay. Each tick outside of a stall subtracts from the delay. The
+//!    leader transfers leadership once the delay reaches [`Ticks::slow_disk`](crate::core::Ticks).
+//!
+//! For example, `late_write` is 20 ticks, and the followers have committed an entry after 2 ticks. Then the
+//! leader's write is late after 20 + 4 * 2 = 28 ticks.
 //!
 //! A wrong decision costs only time: a transfer is always safe.
 
@@ -23,12 +29,12 @@ const TRANSFER_PAUSE_FACTOR: u64 = 20;
 const SLOWER_FACTOR: u64 = 4;
 /// The time of the others counts up to this multiple of `late_write`. It may include a time without a quorum.
 const OTHERS_FACTOR_MAX: u64 = 2;
-/// The most commits that are remembered. Later ones count as later, which only delays a transfer.
+/// The most commits that are remembered. A further commit is noted at a later tick, which only delays a transfer.
 const OVERTAKEN_MAX: usize = 256;
 
 /// The others have committed the entries up to `index` at the tick `at`, before they were durable here.
 #[derive(Clone, Copy, Debug)]
-struct Overtaken {
+struct EarlyCommit {
     index: u64,
     at: u64,
 }
@@ -37,7 +43,7 @@ struct Overtaken {
 #[derive(Debug, Default)]
 pub(super) struct DiskMonitor {
     /// The commits whose entries are not durable here, oldest first.
-    overtaken: VecDeque<Overtaken>,
+    overtaken: VecDeque<EarlyCommit>,
     /// During a stall, the last entry that has waited behind a late write.
     stalled_last: Option<u64>,
     delay_ticks: u64,
@@ -55,7 +61,7 @@ impl DiskMonitor {
 
         let known = self.overtaken.back().map_or(log.persisted, |commit| commit.index);
         if log.committed > known && self.overtaken.len() < OVERTAKEN_MAX {
-            self.overtaken.push_back(Overtaken { index: log.committed, at: raft.clock });
+            self.overtaken.push_back(EarlyCommit { index: log.committed, at: raft.clock });
         }
         if self.stalled_last.take_if(|last| *last < log.persisted).is_some() {
             tracing::info!(group, delay_ticks = self.delay_ticks, "the leader's disk keeps up again");

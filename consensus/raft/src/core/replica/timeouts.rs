@@ -1,17 +1,19 @@
 //! The election timer of a replica, with timeouts from our own seeded generator.
 //!
-//! raft draws a timeout from a thread-local generator at each reset, so no run could be repeated.
-//! Therefore [`Timeouts::enforce`] overwrites raft's value after **every** step, tick and ready. It
-//! draws a new value whenever the term, role or leader has changed.
+//! Raft needs random election timeouts, so that candidates rarely split the votes (section 5.2 of the [Raft
+//! paper](https://raft.github.io/raft.pdf)). raft-rs draws them from a thread-local generator, so the simulator
+//! could not repeat a run. Therefore [`Timeouts::enforce`] overwrites raft's value after **every** call of raft
+//! that may change it. It draws a new value whenever the term, role or leader has changed.
 //!
-//! [`Timeouts::shorten`] is used when the connection to the leader is lost: there is no point in
-//! waiting for the full timeout. The other voters lose the connection too, and a pre-vote asks them
-//! before any term increases. The first campaign may come before another voter has noticed the loss, or
-//! may split the votes. So the next few campaigns follow as fast.
+//! If the connection to the leader is lost, a full timeout would only delay the failover. So
+//! [`Timeouts::shorten`] makes the replica campaign within a few ticks. That disturbs no healthy leader,
+//! because a pre-vote asks the other voters before any term increases. The first campaign may come before
+//! another voter has noticed the loss, or may split the votes. So the next few campaigns follow as fast.
 //!
-//! raft's range of timeouts is fixed. So a longer timeout makes the timer skip ticks ([`Timeouts::counts_tick`]). That
-//! stretches everything that raft counts with it: the wait for a campaign and its random part, the time in which a follower
-//! refuses votes, a leader's check of its quorum, and the limit of a transfer.
+//! raft's range of timeouts is fixed. To get a longer timeout, the timer skips ticks
+//! ([`Timeouts::counts_tick`]). That stretches everything that raft counts with this timer: the wait for a
+//! campaign and its random part, the time in which a follower refuses votes, a leader's check of its quorum,
+//! and the limit of a transfer.
 //!
 //! Not here: how long a timeout is (`crate::core::delays`).
 
@@ -22,7 +24,7 @@ use crate::core::config::Ticks;
 use crate::core::delays::Delays;
 
 /// Term, role and leader for which the current timeout was drawn.
-type Situation = (u64, StateRole, u64);
+type ElectionState = (u64, StateRole, u64);
 
 /// Draws and enforces the election timeout of one replica.
 #[derive(Clone, Debug)]
@@ -31,7 +33,7 @@ pub(super) struct Timeouts {
     min: usize,
     max: usize,
     current: usize,
-    drawn_for: Option<Situation>,
+    drawn_for: Option<ElectionState>,
     /// Number of further campaigns that do not wait for the full timeout.
     hurried: u32,
     /// Whether the current timeout is a shortened one. It is not stretched.

@@ -1,8 +1,12 @@
-//! Open proposals of this node, and their results.
+//! Finds the result of each open proposal of this replica.
 //!
-//! A proposal is decided when an entry is **committed** at its index. If the terms are equal, the
-//! proposal is committed. If not, it never will be. A loss of leadership, or an overwritten entry
-//! in this log, decides nothing: a later leader may still have the entry.
+//! A proposer waits for its entry, but another leader may put a different entry at the same index. So each
+//! proposal has a [`Token`], a number from its proposer, which this file stores with the index and the term of
+//! the entry.
+//!
+//! A proposal is decided when an entry is **committed** at its index. If the terms are equal, the proposal is
+//! committed. If not, the proposal never will be. A loss of leadership, or an overwritten entry in this log,
+//! decides nothing: a later leader may still have the entry.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +21,7 @@ pub(super) struct Tokens {
 
 /// Proposals decided by the commit of one entry.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Decided {
+pub(super) struct ProposalOutcomes {
     /// The proposal that is this entry.
     pub(super) committed: Option<Token>,
     /// Proposals that expected the same index or an earlier one.
@@ -31,6 +35,11 @@ impl Tokens {
 
     /// Records that `token` is the entry at `index` with `term`.
     pub(super) fn note(&mut self, index: u64, term: u64, token: Token) {
+        debug_assert!(
+            !self.by_entry.contains_key(&(index, term)),
+            "a leader gives each index of its term to at most one proposal"
+        );
+
         if let Some(old) = self.by_entry.insert((index, term), token) {
             self.by_token.remove(&old);
         }
@@ -40,8 +49,10 @@ impl Tokens {
     }
 
     /// Takes the proposals that the commit of this entry decides.
-    pub(super) fn decide(&mut self, index: u64, term: u64) -> Decided {
-        let mut decided = Decided::default();
+    pub(super) fn decide(&mut self, index: u64, term: u64) -> ProposalOutcomes {
+        debug_assert_eq!(self.by_entry.len(), self.by_token.len(), "both maps have the same proposals");
+
+        let mut decided = ProposalOutcomes::default();
         while let Some((&(at, of), &token)) = self.by_entry.first_key_value() {
             if at > index {
                 break;
@@ -81,9 +92,12 @@ mod tests {
         tokens.note(5, 1, Token(10));
         tokens.note(6, 1, Token(11));
         tokens.note(5, 3, Token(12));
-        assert_eq!(tokens.decide(4, 1), Decided::default());
-        assert_eq!(tokens.decide(5, 3), Decided { committed: Some(Token(12)), superseded: vec![Token(10)] },);
-        assert_eq!(tokens.decide(6, 3), Decided { committed: None, superseded: vec![Token(11)] });
+        assert_eq!(tokens.decide(4, 1), ProposalOutcomes::default());
+        assert_eq!(
+            tokens.decide(5, 3),
+            ProposalOutcomes { committed: Some(Token(12)), superseded: vec![Token(10)] },
+        );
+        assert_eq!(tokens.decide(6, 3), ProposalOutcomes { committed: None, superseded: vec![Token(11)] });
         assert_eq!(tokens.len(), 0);
     }
 
@@ -93,6 +107,6 @@ mod tests {
         tokens.note(5, 1, Token(10));
         tokens.forget(Token(10));
         tokens.forget(Token(99));
-        assert_eq!(tokens.decide(5, 1), Decided::default());
+        assert_eq!(tokens.decide(5, 1), ProposalOutcomes::default());
     }
 }

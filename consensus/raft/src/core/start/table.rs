@@ -1,16 +1,20 @@
 //! The decision table for the start of a replica.
 //!
-//! Three observations give the verdict: how the raft log continues the checkpoint, whether the hard
-//! state matches the entries, and whether the votes file matches the hard state. Every combination
-//! matches exactly one row, and every row has a test in `core::tests::rows`. `docs/design/recovery.md`
-//! shows the same rows.
+//! A replica that has lost synced data must not run, and a replica that has only crashed must run. A table
+//! makes sure that no case is forgotten. Three observations decide whether the replica runs: how the raft log
+//! continues the checkpoint, whether the hard state matches the entries, and whether the votes file matches the
+//! hard state. The hard state is raft's term, vote and commit index in the raft log. The votes file has a
+//! second copy of term and vote, which is synced after the raft log.
+//!
+//! Every combination matches exactly one row, and every row has a test in `core::tests::rows`.
+//! `docs/design/recovery.md` shows the same rows.
 //!
 //! Not here: damaged checkpoint files (the engine's table), an unreadable raft log
 //! (`runtime::start`), and the members in a checkpoint, which no crash can falsify.
 
 /// How the raft log continues the checkpoint. The first case that applies counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::core) enum Join {
+pub(in crate::core) enum LogContinuity {
     /// The log belongs to another replica of the group.
     Others,
     /// The installation of a snapshot was started and not finished.
@@ -35,7 +39,7 @@ pub(in crate::core) enum Join {
     Whole,
 }
 
-impl Join {
+impl LogContinuity {
     /// All cases.
     #[cfg(test)]
     pub(in crate::core) const ALL: [Self; 11] = [
@@ -55,7 +59,7 @@ impl Join {
 
 /// Whether the hard state matches the entries. The first case that applies counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::core) enum State {
+pub(in crate::core) enum HardStateMatch {
     /// The commit index is beyond the last entry.
     CommitBeyond,
     /// The term is lower than that of the last entry.
@@ -64,7 +68,7 @@ pub(in crate::core) enum State {
     Fits,
 }
 
-impl State {
+impl HardStateMatch {
     /// All cases.
     #[cfg(test)]
     pub(in crate::core) const ALL: [Self; 3] = [Self::CommitBeyond, Self::TermBehind, Self::Fits];
@@ -72,7 +76,7 @@ impl State {
 
 /// Whether the votes file matches the hard state. The raft log is synced before the votes file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::core) enum Voted {
+pub(in crate::core) enum VoteMatch {
     /// The votes file has a later term.
     Later,
     /// The votes file has a different vote for the same term.
@@ -81,7 +85,7 @@ pub(in crate::core) enum Voted {
     Known,
 }
 
-impl Voted {
+impl VoteMatch {
     /// All cases.
     #[cfg(test)]
     pub(in crate::core) const ALL: [Self; 3] = [Self::Later, Self::Other, Self::Known];
@@ -114,26 +118,27 @@ pub(in crate::core) struct Row {
     /// Name of the row in its test and in the documentation.
     pub(in crate::core) name: &'static str,
     /// How the raft log continues the checkpoint.
-    pub(in crate::core) join: &'static [Join],
+    pub(in crate::core) join: &'static [LogContinuity],
     /// Whether the hard state matches the entries.
-    pub(in crate::core) state: &'static [State],
+    pub(in crate::core) state: &'static [HardStateMatch],
     /// Whether the votes file matches the hard state.
-    pub(in crate::core) voted: &'static [Voted],
+    pub(in crate::core) voted: &'static [VoteMatch],
     /// The decision.
     pub(in crate::core) verdict: StartAction,
 }
 
-const JOINED: &[Join] = &[Join::Empty, Join::Whole];
-const FITS: &[State] = &[State::Fits];
-const ANY_STATE: &[State] = &[State::CommitBeyond, State::TermBehind, State::Fits];
-const KNOWN: &[Voted] = &[Voted::Known];
-const ANY_VOTE: &[Voted] = &[Voted::Later, Voted::Other, Voted::Known];
+const JOINED: &[LogContinuity] = &[LogContinuity::Empty, LogContinuity::Whole];
+const FITS: &[HardStateMatch] = &[HardStateMatch::Fits];
+const ANY_STATE: &[HardStateMatch] =
+    &[HardStateMatch::CommitBeyond, HardStateMatch::TermBehind, HardStateMatch::Fits];
+const KNOWN: &[VoteMatch] = &[VoteMatch::Known];
+const ANY_VOTE: &[VoteMatch] = &[VoteMatch::Later, VoteMatch::Other, VoteMatch::Known];
 
 const fn row(
     name: &'static str,
-    join: &'static [Join],
-    state: &'static [State],
-    voted: &'static [Voted],
+    join: &'static [LogContinuity],
+    state: &'static [HardStateMatch],
+    voted: &'static [VoteMatch],
     verdict: StartAction,
 ) -> Row {
     Row { name, join, state, voted, verdict }
@@ -141,28 +146,34 @@ const fn row(
 
 /// The decision table.
 pub(in crate::core) const TABLE: &[Row] = &[
-    row("log_whole", &[Join::Whole], FITS, KNOWN, StartAction::Run),
-    row("log_empty", &[Join::Empty], FITS, KNOWN, StartAction::Run),
+    row("log_whole", &[LogContinuity::Whole], FITS, KNOWN, StartAction::Run),
+    row("log_empty", &[LogContinuity::Empty], FITS, KNOWN, StartAction::Run),
     // It neither votes, campaigns nor acknowledges before it has installed a snapshot.
-    row("blank", &[Join::Blank], ANY_STATE, KNOWN, StartAction::Run),
-    row("blank_vote_lost", &[Join::Blank], ANY_STATE, &[Voted::Later, Voted::Other], StartAction::VoteLost),
-    row("log_of_other_replica", &[Join::Others], ANY_STATE, ANY_VOTE, StartAction::KeepApart),
+    row("blank", &[LogContinuity::Blank], ANY_STATE, KNOWN, StartAction::Run),
+    row(
+        "blank_vote_lost",
+        &[LogContinuity::Blank],
+        ANY_STATE,
+        &[VoteMatch::Later, VoteMatch::Other],
+        StartAction::VoteLost,
+    ),
+    row("log_of_other_replica", &[LogContinuity::Others], ANY_STATE, ANY_VOTE, StartAction::KeepApart),
     // Until the installation is finished, the entries need not continue the checkpoint.
-    row("log_marked", &[Join::Marked], ANY_STATE, ANY_VOTE, StartAction::FinishInstall),
-    row("log_damaged", &[Join::Damaged], ANY_STATE, ANY_VOTE, StartAction::EntryDamaged),
-    row("log_emptied", &[Join::Emptied], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
-    row("log_begins_late", &[Join::BeginsLate], ANY_STATE, ANY_VOTE, StartAction::GapBefore),
-    row("log_ends_early", &[Join::EndsEarly], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
-    row("log_of_other_term", &[Join::OtherTerm], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
-    row("log_lost_durable", &[Join::LostDurable], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
-    row("state_commit_beyond", JOINED, &[State::CommitBeyond], ANY_VOTE, StartAction::StateMismatch),
-    row("state_term_behind", JOINED, &[State::TermBehind], ANY_VOTE, StartAction::StateMismatch),
-    row("vote_later", JOINED, FITS, &[Voted::Later], StartAction::VoteLost),
-    row("vote_other", JOINED, FITS, &[Voted::Other], StartAction::VoteLost),
+    row("log_marked", &[LogContinuity::Marked], ANY_STATE, ANY_VOTE, StartAction::FinishInstall),
+    row("log_damaged", &[LogContinuity::Damaged], ANY_STATE, ANY_VOTE, StartAction::EntryDamaged),
+    row("log_emptied", &[LogContinuity::Emptied], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
+    row("log_begins_late", &[LogContinuity::BeginsLate], ANY_STATE, ANY_VOTE, StartAction::GapBefore),
+    row("log_ends_early", &[LogContinuity::EndsEarly], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
+    row("log_of_other_term", &[LogContinuity::OtherTerm], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
+    row("log_lost_durable", &[LogContinuity::LostDurable], ANY_STATE, ANY_VOTE, StartAction::EntryMissing),
+    row("state_commit_beyond", JOINED, &[HardStateMatch::CommitBeyond], ANY_VOTE, StartAction::StateMismatch),
+    row("state_term_behind", JOINED, &[HardStateMatch::TermBehind], ANY_VOTE, StartAction::StateMismatch),
+    row("vote_later", JOINED, FITS, &[VoteMatch::Later], StartAction::VoteLost),
+    row("vote_other", JOINED, FITS, &[VoteMatch::Other], StartAction::VoteLost),
 ];
 
 impl Row {
-    fn holds(&self, join: Join, state: State, voted: Voted) -> bool {
+    fn holds(&self, join: LogContinuity, state: HardStateMatch, voted: VoteMatch) -> bool {
         self.join.contains(&join) && self.state.contains(&state) && self.voted.contains(&voted)
     }
 }
@@ -174,7 +185,7 @@ const HOLE: Row = row("none", &[], &[], &[], StartAction::EntryMissing);
 ///
 /// # Panics
 /// If no row matches. A test excludes this.
-pub(in crate::core) fn decide(join: Join, state: State, voted: Voted) -> &'static Row {
+pub(in crate::core) fn decide(join: LogContinuity, state: HardStateMatch, voted: VoteMatch) -> &'static Row {
     let found = TABLE.iter().find(|row| row.holds(join, state, voted));
     assert!(found.is_some(), "no row for {join:?}, {state:?}, {voted:?}");
     found.unwrap_or(&HOLE)
@@ -189,9 +200,9 @@ mod tests {
     /// Every combination matches exactly one row.
     #[test]
     fn every_observation_meets_exactly_one_row() {
-        for join in Join::ALL {
-            for state in State::ALL {
-                for voted in Voted::ALL {
+        for join in LogContinuity::ALL {
+            for state in HardStateMatch::ALL {
+                for voted in VoteMatch::ALL {
                     let rows = TABLE.iter().filter(|row| row.holds(join, state, voted)).count();
                     assert_eq!(rows, 1, "{join:?}, {state:?}, {voted:?}");
                 }
@@ -214,7 +225,7 @@ mod tests {
     #[test]
     fn only_a_replica_without_evidence_against_it_runs() {
         for row in TABLE.iter().filter(|row| row.verdict == StartAction::Run) {
-            let blank = row.join == [Join::Blank];
+            let blank = row.join == [LogContinuity::Blank];
             assert!(blank || row.join.iter().all(|join| JOINED.contains(join)), "{}", row.name);
             assert!(blank || row.state == FITS, "{}", row.name);
             assert_eq!(row.voted, KNOWN, "{}", row.name);

@@ -1,17 +1,20 @@
-//! Entries that lagging followers need and memory no longer has. Another thread reads them, so the
-//! core never waits for a disk.
+//! Reads old entries for lagging followers, without blocking the core.
+//!
+//! A lagging follower needs entries that are no longer in memory. If the core read them from the disk, all
+//! raft groups of the node would wait. So another thread reads them:
 //!
 //! 1. raft asks for entries to send. The store records the request and tells raft to wait.
-//! 2. The core emits the requests as [`LogRead`]s until the budget of a tick is used up. The budget
-//!    keeps disk and network free for followers that are up to date. New entries add their size to it,
-//!    so that a follower can catch up under any load.
-//! 3. A result arrives, and the core notifies raft. raft asks for the same entries again and gets
-//!    them. The result is kept only during that call.
+//! 2. The core emits the requests as [`LogRead`]s until the bytes that it may read in one tick, its *budget*,
+//!    are used up. The budget keeps disk and network free for followers that are up to date. New entries add
+//!    their size to the budget, so that a follower can catch up under any load.
+//! 3. A result arrives, and the core notifies raft. raft asks for the same entries again and gets them. The
+//!    store keeps the result only during that call.
 //!
-//! **A failed read is a failure of the log**, even if much has happened since the request. raft
-//! asks again only if this replica still leads in the same term, and a leader replaces no entry in
-//! its own term. raft does not ask for entries that were compacted in the meantime. A result with
-//! an older term is dropped. Damaged entries that are applied count as compacted (`crate::core::replica`).
+//! **A failed read is a failure of the raft log**, and never the effect of an outdated request. raft asks again
+//! only if this replica still leads in the same term, and a leader replaces no entry in its own term. raft does
+//! not ask for entries that were compacted in the meantime. A result with an older term is dropped. So a failed
+//! read halts the replica, unless it began with an applied entry. Then the applied entries count as compacted,
+//! and the follower gets a snapshot (`crate::core::replica`).
 //!
 //! Each start index has at most one open request. Other followers that need the same entries get
 //! them after their next heartbeat.
@@ -37,7 +40,7 @@ pub(in crate::core) type ReadResult = Result<Vec<Entry>, Arc<RaftLogError>>;
 #[derive(Debug, Default)]
 pub(in crate::core) struct Backlog {
     /// Open requests by their first index.
-    open: BTreeMap<u64, Question>,
+    open: BTreeMap<u64, BacklogRequest>,
     /// Start index and result of a read, while raft is notified.
     found: Option<(u64, ReadResult)>,
     /// Bytes that may still be read in this tick.
@@ -45,7 +48,7 @@ pub(in crate::core) struct Backlog {
 }
 
 #[derive(Debug)]
-struct Question {
+struct BacklogRequest {
     /// One past the last entry.
     high: u64,
     bytes_max: u64,
@@ -69,7 +72,7 @@ impl Backlog {
     /// Records that raft waits for the entries from `low` to `high` (exclusive).
     pub(super) fn want(&mut self, low: u64, high: u64, bytes_max: u64, context: GetEntriesContext) {
         if self.open.len() < PLACES_MAX {
-            self.open.entry(low).or_insert(Question { high, bytes_max, context, asked: None });
+            self.open.entry(low).or_insert(BacklogRequest { high, bytes_max, context, asked: None });
         }
     }
 

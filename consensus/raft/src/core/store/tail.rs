@@ -1,10 +1,11 @@
-//! The newest entries of a group's log, in memory.
+//! The newest entries of a raft group, in memory.
 //!
-//! An entry is here from the moment raft emits it, before it is on disk. It may be evicted only
-//! after it is durable **and** applied, because until then the disk or apply may still need it.
-//! Applied entries are committed and never change again, so the disk can serve evicted ones.
+//! Followers and apply need an entry at once, perhaps before it is on disk. So an entry is here from the
+//! moment raft emits it. The entry may be evicted only after it is durable **and** applied. An applied entry
+//! is committed and never changes again, so the raft log on disk can serve the evicted entries.
 //!
-//! Not here: the memory limit. The core answers `Busy` and drops appends when the limit is reached.
+//! Not here: the memory limit. At that limit, the core refuses proposals with `Busy`, and drops the leader's
+//! appends.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,8 @@
-//! The term of every entry in the raft log, as runs, always in memory.
+//! The term of every entry in the raft log, always in memory.
 //!
-//! raft asks for terms where it cannot wait and where an error would stop the process. So these
-//! requests must never read the disk. Terms change rarely: an election adds one run of 16 bytes.
+//! raft asks for terms where it cannot wait, and where an error would stop the process. So these requests
+//! must never read the disk. Terms change rarely, so this file stores **runs**: the first index of each term.
+//! An election adds one run of 16 bytes.
 
 use raft::eraftpb::Entry;
 use tidelog_engine::replica::EntryId;
@@ -78,6 +79,10 @@ impl Terms {
         self.runs.retain(|run| run.first.get() < first.index);
         for entry in entries {
             if self.runs.last().is_none_or(|run| run.term.get() != entry.term) {
+                debug_assert!(
+                    self.runs.last().is_none_or(|run| run.term.get() < entry.term),
+                    "the terms of a log never decrease"
+                );
                 self.runs.push(TermRun { first: RaftIndex(entry.index), term: Term(entry.term) });
             }
             self.last = entry.index;

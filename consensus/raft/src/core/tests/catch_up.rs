@@ -5,14 +5,14 @@ use super::cluster::{Cluster, GROUP};
 
 const ENTRY_BYTES: u16 = 4_000;
 
-struct Loaded {
+struct LoadedCluster {
     cluster: Cluster,
     leader: usize,
     slow: usize,
     proposed: u64,
 }
 
-impl Loaded {
+impl LoadedCluster {
     /// The follower has begun to fetch a snapshot.
     fn fetching(catch_up_bytes_max: u64) -> Self {
         let mut cluster = Cluster::new(3, 7);
@@ -45,8 +45,10 @@ impl Loaded {
     /// Installs the snapshot that is being fetched. The leader then reads the next entries slowly.
     fn install(&mut self) {
         let snapshot = self.cluster.machines[self.slow].effects.fetches.remove(0).snapshot;
-        self.cluster
-            .input(self.slow, Input::SnapshotStaged { group: GROUP, snapshot, result: Staged::Ready });
+        self.cluster.input(
+            self.slow,
+            Input::SnapshotStaged { group: GROUP, snapshot, result: StagingOutcome::Ready },
+        );
         self.run(10);
         self.cluster.install(self.slow);
         self.cluster.auto_log_reads = false;
@@ -70,7 +72,7 @@ impl Loaded {
 #[test]
 fn one_snapshot_is_enough_for_a_slow_follower() {
     for (bytes_max, is_enough) in [(u64::MAX, true), (0, false)] {
-        let mut loaded = Loaded::fetching(bytes_max);
+        let mut loaded = LoadedCluster::fetching(bytes_max);
         loaded.run(2 * Ticks::default().snapshot_retry);
         loaded.install();
         assert_eq!(loaded.has_caught_up(), is_enough);
@@ -81,7 +83,7 @@ fn one_snapshot_is_enough_for_a_slow_follower() {
 /// An export ends if the follower fetches its files from other nodes.
 #[test]
 fn the_entries_stay_after_the_export_has_ended() {
-    let mut loaded = Loaded::fetching(u64::MAX);
+    let mut loaded = LoadedCluster::fetching(u64::MAX);
     let snapshot = loaded.cluster.machines[loaded.slow].effects.fetches[0].snapshot;
     loaded.cluster.input(loaded.leader, Input::SnapshotWithdrawn { group: GROUP, snapshot });
     loaded.run(2 * Ticks::default().snapshot_retry);
@@ -92,7 +94,7 @@ fn the_entries_stay_after_the_export_has_ended() {
 
 #[test]
 fn the_kept_entries_have_a_limit_and_a_quicker_snapshot_then_succeeds() {
-    let mut loaded = Loaded::fetching(50 * u64::from(ENTRY_BYTES));
+    let mut loaded = LoadedCluster::fetching(50 * u64::from(ENTRY_BYTES));
     let kept = (0..200).map(|_| {
         loaded.run(1);
         loaded.entries_kept()
@@ -109,7 +111,7 @@ fn the_kept_entries_have_a_limit_and_a_quicker_snapshot_then_succeeds() {
 
 #[test]
 fn a_full_disk_keeps_no_entries() {
-    let mut loaded = Loaded::fetching(u64::MAX);
+    let mut loaded = LoadedCluster::fetching(u64::MAX);
     let newest = loaded.cluster.machines[loaded.leader].checkpoint.applied;
     let full = Input::Checkpointed { group: GROUP, newest, compact_to: newest.index, spare_bytes: 0 };
     loaded.cluster.input(loaded.leader, full);
@@ -118,7 +120,7 @@ fn a_full_disk_keeps_no_entries() {
 
 #[test]
 fn a_dead_follower_keeps_no_entries() {
-    let mut loaded = Loaded::fetching(u64::MAX);
+    let mut loaded = LoadedCluster::fetching(u64::MAX);
     loaded.cluster.crash(loaded.slow);
     loaded.run(Ticks::default().snapshot_retry);
     assert!(loaded.entries_kept() > 100, "it may only restart");

@@ -75,12 +75,12 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// Tokens and replica ids used so far in a run.
 #[derive(Default)]
-struct Given {
+struct UsedIds {
     token: u64,
     replica: u64,
 }
 
-impl Given {
+impl UsedIds {
     fn token(&mut self) -> u64 {
         self.token += 1;
         self.token
@@ -102,7 +102,7 @@ fn pick(replicas: &[ReplicaId], which: usize) -> Option<ReplicaId> {
 }
 
 /// Adds a replica on a node without a member, as the catalogue would.
-fn place(cluster: &mut Cluster, to: usize, given: &mut Given) -> Option<ReplicaId> {
+fn place(cluster: &mut Cluster, to: usize, given: &mut UsedIds) -> Option<ReplicaId> {
     let free = cluster.machines.iter().all(|machine| {
         [&machine.members, &machine.checkpoint.members]
             .iter()
@@ -117,7 +117,7 @@ fn place(cluster: &mut Cluster, to: usize, given: &mut Given) -> Option<ReplicaI
     Some(new)
 }
 
-fn change(cluster: &mut Cluster, step: Step, given: &mut Given) -> Option<()> {
+fn change(cluster: &mut Cluster, step: Step, given: &mut UsedIds) -> Option<()> {
     let (at, change) = match step {
         Step::Add(at, to) => (at, adds(place(cluster, to, given)?, to)),
         Step::Promote(at, which) => (at, promotes(pick(&seen(cluster, at)?.learners, which)?)),
@@ -159,7 +159,7 @@ fn change(cluster: &mut Cluster, step: Step, given: &mut Given) -> Option<()> {
     Some(())
 }
 
-fn act(cluster: &mut Cluster, step: Step, given: &mut Given) {
+fn act(cluster: &mut Cluster, step: Step, given: &mut UsedIds) {
     match step {
         Step::Tick(node) => cluster.input(node, Input::Tick),
         Step::TickAll => cluster.tick_all(),
@@ -222,7 +222,7 @@ fn heal(cluster: &mut Cluster) {
 }
 
 /// Repeats a request at the current leader until something is acknowledged.
-fn retry_until_done(cluster: &mut Cluster, given: &mut Given, ask: impl Fn(&mut Cluster, usize, u64)) {
+fn retry_until_done(cluster: &mut Cluster, given: &mut UsedIds, ask: impl Fn(&mut Cluster, usize, u64)) {
     for _ in 0..40 {
         let token = given.token();
         let leader = cluster.elect();
@@ -236,7 +236,7 @@ fn retry_until_done(cluster: &mut Cluster, given: &mut Given, ask: impl Fn(&mut 
 }
 
 /// Checks progress, and that every member has everything acknowledged.
-fn demand_progress(cluster: &mut Cluster, given: &mut Given) {
+fn demand_progress(cluster: &mut Cluster, given: &mut UsedIds) {
     let leader = cluster.elect();
     if cluster.status(leader).members.is_joint() {
         retry_until_done(cluster, given, |cluster, leader, token| {
@@ -287,7 +287,7 @@ proptest! {
         let mut cluster = Cluster::of_voters(5, 3, seed);
         cluster.auto_persist = false;
         cluster.auto_snapshots = true;
-        let mut given = Given::default();
+        let mut given = UsedIds::default();
         for step in steps {
             act(&mut cluster, step, &mut given);
         }
@@ -306,7 +306,7 @@ fn a_replacement_completes_whichever_node_is_killed_at_any_step() {
         for step in 0..60 {
             let mut cluster = Cluster::of_voters(5, 3, 40 + step);
             cluster.auto_snapshots = true;
-            let mut given = Given::default();
+            let mut given = UsedIds::default();
             let leader = cluster.elect();
             cluster.propose(leader, given.token(), "before");
             cluster.replace(3, ReplicaId(9));

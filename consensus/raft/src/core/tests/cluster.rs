@@ -50,7 +50,7 @@ pub(super) struct Machine {
     /// Applied entries in the checkpoint.
     saved: State,
     boot: u64,
-    pub(super) persists: VecDeque<Persist>,
+    pub(super) persists: VecDeque<PersistTask>,
     pub(super) applied: BTreeMap<u64, (u64, Bytes)>,
     pub(super) effects: Effects,
 }
@@ -80,7 +80,7 @@ impl Machine {
 /// All nodes and the network.
 pub(super) struct Cluster {
     pub(super) machines: Vec<Machine>,
-    pub(super) wire: VecDeque<(NodeId, Outgoing)>,
+    pub(super) wire: VecDeque<(NodeId, OutgoingMessage)>,
     /// Links that drop all messages, as (sender, receiver).
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
     /// Whether persists are executed at once.
@@ -254,7 +254,7 @@ impl Cluster {
         }
         for fetch in std::mem::take(&mut self.machines[node].effects.fetches) {
             let snapshot = fetch.snapshot;
-            let result = Staged::Ready;
+            let result = StagingOutcome::Ready;
             self.input(node, Input::SnapshotStaged { group: GROUP, snapshot, result });
         }
         // The mark is durable before the installation.
@@ -296,7 +296,7 @@ impl Cluster {
     }
 
     /// Applies one entry, and checks that no node saw another entry committed at its index.
-    fn apply(&mut self, node: usize, committed: &Committed) {
+    fn apply(&mut self, node: usize, committed: &CommittedEntry) {
         let index = committed.index.get();
         let value = (committed.term.get(), committed.entry.data.clone());
         let truth = self.truth.entry(index).or_insert_with(|| value.clone());
@@ -386,7 +386,7 @@ impl Cluster {
         self.deliver_to(from, outgoing);
     }
 
-    pub(super) fn deliver_to(&mut self, from: NodeId, outgoing: Outgoing) {
+    pub(super) fn deliver_to(&mut self, from: NodeId, outgoing: OutgoingMessage) {
         if self.cut.contains(&(from, outgoing.to)) {
             return;
         }

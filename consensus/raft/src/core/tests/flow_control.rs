@@ -4,7 +4,7 @@ use raft::eraftpb::MessageType;
 use tidelog_wire::ids::NodeId;
 
 use super::cluster::Cluster;
-use crate::core::{Input, Outgoing};
+use crate::core::{Input, OutgoingMessage};
 
 const INFLIGHT_BYTES: u64 = 8_000;
 
@@ -89,7 +89,7 @@ fn a_probe_on_a_slow_link_is_sent_once_and_repeated_only_if_it_was_lost() {
         cluster.start(away);
 
         let is_slow =
-            |sent: &Outgoing| sent.to == node && sent.message.get_msg_type() == MessageType::MsgAppend;
+            |sent: &OutgoingMessage| sent.to == node && sent.message.get_msg_type() == MessageType::MsgAppend;
         for _ in 0..100 {
             cluster.tick_all();
             while let Some(place) = cluster.wire.iter().position(|(_, sent)| !is_slow(sent)) {

@@ -116,8 +116,9 @@ fn a_follower_that_misses_the_proposal_to_hibernate_is_asked_again() {
     let (mut cluster, leader) = Cluster::with_leader(3, 7);
     let deaf = node((leader + 1) % 3);
     let term = cluster.status(leader).term;
-    let question =
-        |to: NodeId| move |(_, sent): &(NodeId, Outgoing)| sent.to == to && !sent.message.context.is_empty();
+    let question = |to: NodeId| {
+        move |(_, sent): &(NodeId, OutgoingMessage)| sent.to == to && !sent.message.context.is_empty()
+    };
     cluster.propose(leader, 2, "awake");
     cluster.settle();
 

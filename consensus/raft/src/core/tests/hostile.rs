@@ -320,7 +320,7 @@ proptest! {
             // The agreement check does not apply to lying peers.
             cluster.wire.clear();
             for snapshot in std::mem::take(&mut cluster.machines[to].effects.fetches) {
-                let input = Input::SnapshotStaged { group: GROUP, snapshot: snapshot.snapshot, result: Staged::Ready };
+                let input = Input::SnapshotStaged { group: GROUP, snapshot: snapshot.snapshot, result: StagingOutcome::Ready };
                 cluster.input(to, input);
             }
             cluster.forget_truth();

@@ -11,13 +11,13 @@ use super::mem_log::MemLog;
 use crate::raft_log::RaftLog;
 
 /// A single node that leads all its groups.
-struct Alone {
+struct SingleNode {
     core: NodeCore,
     log: MemLog,
     effects: Effects,
 }
 
-impl Alone {
+impl SingleNode {
     fn new(groups: u64, limits: CoreLimits) -> Self {
         let mut alone = Self::of_members(1, groups, limits);
         while !alone.core.statuses().iter().all(|status| status.serves) {
@@ -95,7 +95,7 @@ impl Alone {
 
 #[test]
 fn all_groups_of_a_node_share_one_sync() {
-    let mut alone = Alone::new(5, CoreLimits::default());
+    let mut alone = SingleNode::new(5, CoreLimits::default());
     for group in 0..5 {
         alone.feed(group, group, "together");
     }
@@ -110,7 +110,7 @@ fn all_groups_of_a_node_share_one_sync() {
 
 #[test]
 fn an_idle_node_asks_for_nothing() {
-    let mut alone = Alone::new(5, CoreLimits::default());
+    let mut alone = SingleNode::new(5, CoreLimits::default());
     for _ in 0..100 {
         alone.core.step(Input::Tick, &mut alone.effects);
     }
@@ -125,7 +125,7 @@ fn a_slow_apply_is_not_flooded() {
         committed_bytes_per_ready_max: 4_000,
         ..CoreLimits::default()
     };
-    let mut alone = Alone::new(1, limits);
+    let mut alone = SingleNode::new(1, limits);
     let text = "z".repeat(1_000);
     for token in 0..200 {
         alone.feed(0, token, &text);
@@ -155,7 +155,7 @@ fn a_slow_apply_is_not_flooded() {
 #[test]
 fn a_follower_at_its_memory_limit_accepts_a_new_leaders_empty_entry() {
     let limits = CoreLimits { entry_bytes_max: 4_000, tail_bytes_max: 10_000, ..CoreLimits::default() };
-    let mut follower = Alone::of_members(3, 1, limits);
+    let mut follower = SingleNode::of_members(3, 1, limits);
     let mut append = |index, bytes| follower.append(index, bytes, 1);
     assert_eq!([append(2, 3_900), append(3, 3_900), append(4, 3_900)], [None, None, None]);
     assert!(matches!(append(5, 3_900), Some(MessageRefusal::TailFull { .. })));
@@ -167,7 +167,7 @@ fn a_follower_at_its_memory_limit_accepts_a_new_leaders_empty_entry() {
 fn a_follower_takes_no_entries_while_apply_is_full() {
     let limits =
         CoreLimits { applying_bytes_max: 10_000, inflight_bytes_max: 4_000, ..CoreLimits::default() };
-    let mut follower = Alone::of_members(3, 1, limits);
+    let mut follower = SingleNode::of_members(3, 1, limits);
     assert_eq!([2, 3, 4].map(|index| follower.append(index, 3_900, index)), [None, None, None]);
     assert!(matches!(follower.append(5, 3_900, 5), Some(MessageRefusal::TailFull { .. })));
     follower.core.step(Input::Applied { group: GroupId(0), index: RaftIndex(2) }, &mut follower.effects);
@@ -206,7 +206,7 @@ fn followers_hear_of_a_commit_with_the_entries_that_follow_it() {
 /// Regression: two persists became durable before the next collection. The second one was ignored.
 #[test]
 fn persists_reported_together_all_count() {
-    let mut alone = Alone::new(1, CoreLimits::default());
+    let mut alone = SingleNode::new(1, CoreLimits::default());
     for token in 0..2 {
         alone.feed(0, token, "paid");
         alone.core.collect(&mut alone.effects);
@@ -233,8 +233,8 @@ fn groups_share_the_memory_of_the_node_and_each_gets_one_message() {
         ..CoreLimits::default()
     };
 
-    let mut alone = Alone::new(3, limits);
-    let fill = |alone: &mut Alone, group| {
+    let mut alone = SingleNode::new(3, limits);
+    let fill = |alone: &mut SingleNode, group| {
         let accepted = (0..20).take_while(|number| {
             alone.feed(group, 100 * group + number, &"x".repeat(1_000));
             alone.core.collect(&mut alone.effects);

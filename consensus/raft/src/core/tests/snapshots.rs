@@ -53,7 +53,8 @@ fn a_follower_that_needs_compacted_entries_gets_a_snapshot() {
     assert_eq!((fetch.digest, fetch.manifest_bytes, fetch.snapshot.index), (0xfeed, 1_234, RaftIndex(30)));
     assert_eq!(cluster.status(lagging).snapshot, SnapshotPhase::Fetching);
 
-    let staged = Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: Staged::Ready };
+    let staged =
+        Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: StagingOutcome::Ready };
     cluster.input(lagging, staged);
     assert_eq!(cluster.status(lagging).snapshot, SnapshotPhase::Installing);
     // Nothing is acknowledged or applied before the installation is reported.
@@ -88,7 +89,8 @@ fn a_failed_fetch_is_retried() {
     offer(&mut cluster, leader);
     cluster.run_until("the offer arrives", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
     let fetch = cluster.machines[lagging].effects.fetches.remove(0);
-    let failed = Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: Staged::Failed };
+    let failed =
+        Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: StagingOutcome::Failed };
     cluster.input(lagging, failed);
     cluster.run_until("offered again", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
 }
@@ -101,7 +103,8 @@ fn a_follower_that_restarts_before_the_installation_has_its_old_state() {
 
     let fetch = cluster.machines[lagging].effects.fetches.remove(0);
     cluster.auto_persist = false;
-    let staged = Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: Staged::Ready };
+    let staged =
+        Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: StagingOutcome::Ready };
     cluster.input(lagging, staged);
     cluster.crash(lagging);
     cluster.auto_persist = true;
@@ -117,7 +120,8 @@ fn a_follower_that_restarts_after_the_install_mark_must_finish_the_installation(
     offer(&mut cluster, leader);
     cluster.run_until("the offer arrives", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
     let fetch = cluster.machines[lagging].effects.fetches.remove(0);
-    let staged = Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: Staged::Ready };
+    let staged =
+        Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: StagingOutcome::Ready };
     cluster.input(lagging, staged);
     cluster.crash(lagging);
     cluster.start(lagging);
@@ -152,7 +156,8 @@ fn no_term_rises_during_the_installation_of_a_snapshot() {
     cluster.run_until("the offer arrives", |cluster| !cluster.machines[lagging].effects.fetches.is_empty());
 
     let fetch = cluster.machines[lagging].effects.fetches[0];
-    let staged = Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: Staged::Ready };
+    let staged =
+        Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: StagingOutcome::Ready };
     cluster.input(lagging, staged);
 
     let before = cluster.status(lagging);
@@ -194,7 +199,8 @@ fn a_follower_that_holds_a_newer_generation_than_the_snapshot_names_keeps_it() {
         cluster.status(lagging).applied == cluster.status(new).applied
     });
 
-    let staged = Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: Staged::Ready };
+    let staged =
+        Input::SnapshotStaged { group: GROUP, snapshot: fetch.snapshot, result: StagingOutcome::Ready };
     let before = cluster.status(lagging).applied;
     cluster.input(lagging, staged);
     let status = cluster.status(lagging);
@@ -224,7 +230,8 @@ fn a_newer_leaders_snapshot_replaces_the_older_one() {
 
     let second = cluster.machines[lagging].effects.fetches.remove(0);
     assert_eq!((first.digest, second.digest), (0xfeed, 0xbeef));
-    let staged = Input::SnapshotStaged { group: GROUP, snapshot: second.snapshot, result: Staged::Ready };
+    let staged =
+        Input::SnapshotStaged { group: GROUP, snapshot: second.snapshot, result: StagingOutcome::Ready };
     cluster.input(lagging, staged);
     assert_eq!(cluster.status(lagging).snapshot, SnapshotPhase::Installing);
 }

@@ -15,7 +15,11 @@ fn three(seed: u64) -> (Cluster, usize, [usize; 2]) {
 }
 
 /// One tick for `nodes`. Messages between them are delivered, messages to others go to `kept`.
-fn pass(cluster: &mut Cluster, nodes: &[usize], kept: &mut Vec<(tidelog_wire::ids::NodeId, Outgoing)>) {
+fn pass(
+    cluster: &mut Cluster,
+    nodes: &[usize],
+    kept: &mut Vec<(tidelog_wire::ids::NodeId, OutgoingMessage)>,
+) {
     for at in nodes {
         cluster.input(*at, Input::Tick);
     }

@@ -1,17 +1,22 @@
-//! Lets a raft log begin after damage that raft-engine cannot read past: in the header of a file, or in the
-//! header or the items of a batch.
+//! Lets a raft log begin after damage that raft-engine cannot read past.
 //!
-//! 1. Find the last damage, from the newest file backwards. Give up unless a summary follows it.
-//! 2. Move all older files to quarantine, the oldest first. Files of the rewrite queue count as older than
-//!    all others. If no other file has damage, only they are moved.
-//! 3. Copy the damaged file to quarantine, and replace it by its batches after the damage.
+//! raft-engine stores the raft log as a series of atomic writes, its *batches*. Damage in the header of a file,
+//! or in the header or the table of contents of a batch, keeps the whole raft log from opening. All replicas of
+//! the node would be lost. But each checkpoint writes a **summary**, a batch that repeats all votes and other
+//! values, and says where the log of each raft group ends (`EngineLog::write_summary`). If a summary follows
+//! the damage, the raft log can do without everything before the damage:
 //!
-//! Nothing shows which entries the damaged batch had, or which older ones it replaced. So all entries before
-//! it are given up. The summary has all votes and other values, and the end of each log (`EngineLog::write_summary`).
-//! The start then halts each replica whose checkpoint does not cover its missing entries.
+//! 1. Find the last damage, from the newest file backwards. Give up unless a summary follows the damage.
+//! 2. Move all older files to the quarantine directory, the oldest first. Files of raft-engine's rewrite queue,
+//!    into which it copies old entries, count as older than all other files. If only the rewrite queue has
+//!    damage, only its files are moved.
+//! 3. Copy the damaged file to quarantine, and replace the file by its batches after the damage.
 //!
-//! After each step the log is an end of the old one that includes the summary. So a crash leaves either a
-//! log that opens, or damage that the next start finds again.
+//! Nothing shows which entries the damaged batch had, or which older entries it replaced. So all entries before
+//! that batch are given up. A replica then does not start if its checkpoint does not cover its missing entries.
+//!
+//! After each step, the raft log is a suffix of the old log that includes the summary. So a crash leaves
+//! either a log that opens, or damage that the next start finds again.
 
 #[cfg(test)]
 mod tests;

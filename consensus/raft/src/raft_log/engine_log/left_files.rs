@@ -1,11 +1,13 @@
-//! Removes files without needed data that raft-engine leaves behind.
+//! Removes files without needed data that raft-engine, the library that stores the raft log, leaves behind.
 //!
-//! 1. **Files without any batch.** On a full disk raft-engine creates the next file and cannot
-//!    write to it. It later continues in the previous file. At the next start the unfinished end of
-//!    that file looks like damage, because another file follows. So a newest file without a batch
-//!    is removed before raft-engine reads the directory.
-//! 2. **Purged files** keep their names until they are reused. After a kill raft-engine ignores all
-//!    files before a gap in the numbers, and never removes them.
+//! Such files waste disk space, or even keep the raft log from opening. There are three kinds:
+//!
+//! 1. **Files without any batch** (raft-engine's unit of writing). On a full disk raft-engine creates the next
+//!    file and cannot write to it. It later continues in the previous file. At the next start the unfinished
+//!    end of that file looks like damage, because another file follows. So a newest file without a batch is
+//!    removed before raft-engine reads the directory.
+//! 2. **Purged files**, whose data raft-engine no longer needs, keep their names until they are reused. After a
+//!    kill raft-engine ignores all files before a gap in the numbers, and never removes them.
 //! 3. **Files that wait for their reuse** keep their disk space, which a full disk needs.
 //!
 //! Not here: truncation of files with batches (`crate::raft_log::torn_tail`).
@@ -15,10 +17,10 @@ use std::path::{Path, PathBuf};
 
 use tidelog_engine::storage::{OpenMode, Storage};
 
-use crate::raft_log::bad_blocks::Salvaged;
+use crate::raft_log::bad_blocks::SalvagedFile;
 use crate::raft_log::torn_tail::{FileNumber, Queue, TAIL_BYTES_MAX, is_begun};
 
-type Numbered = (FileNumber, PathBuf);
+type NumberedFile = (FileNumber, PathBuf);
 
 /// Removes the newest file of each queue if it has no batch and another file precedes it. Not
 /// synced.
@@ -83,10 +85,10 @@ pub(super) fn files(
     storage: &dyn Storage,
     dir: &Path,
     queue: Queue,
-) -> io::Result<(Vec<Numbered>, Vec<Numbered>)> {
+) -> io::Result<(Vec<NumberedFile>, Vec<NumberedFile>)> {
     let names = storage.list(dir)?.into_iter().map(|entry| entry.name);
     let numbered = names.filter_map(|name| Some((FileNumber::of(&name, queue)?, dir.join(name))));
-    let mut files: Vec<Numbered> = numbered.collect();
+    let mut files: Vec<NumberedFile> = numbered.collect();
     files.sort_unstable();
 
     let gap = files.windows(2).rposition(|pair| match pair {
@@ -99,7 +101,7 @@ pub(super) fn files(
 
 fn holds_batch(storage: &dyn Storage, number: FileNumber, path: &Path) -> io::Result<bool> {
     let file = storage.open(path, OpenMode::Read)?;
-    match Salvaged::read(&file, path, u64::try_from(TAIL_BYTES_MAX).unwrap_or(u64::MAX)) {
+    match SalvagedFile::read(&file, path, u64::try_from(TAIL_BYTES_MAX).unwrap_or(u64::MAX)) {
         Ok(found) if is_begun(&found.bytes, number) => Ok(true),
         // A bad block may hide the only batch.
         Ok(found) => found.whole().map(|_| false),

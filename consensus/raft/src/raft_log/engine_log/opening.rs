@@ -1,11 +1,14 @@
-//! Opens raft-engine, and keeps it from cutting synced data.
+//! Opens raft-engine, so that damaged entries in a file's last batch do not cost the whole raft log.
 //!
-//! raft-engine verifies the entries of the last batch in each file, and cuts the batch if they are
-//! damaged. In a file that was synced, that is refused (`crate::raft_log::torn_tail`), so the opening
-//! fails. If the batch still says which entries it has, an empty batch is appended to the file, and the
-//! opening is repeated. Then only these entries are damaged, like any others, and not the whole log.
+//! raft-engine stores the raft log as a series of atomic writes, its *batches*. It verifies the entries of the
+//! last batch in each file, and cuts the batch off if they are damaged. If the batch was synced, we refuse that
+//! cut (`crate::raft_log::torn_tail`), and the opening fails. But the batch may still say which entries it has.
+//! Then this file appends an empty batch and opens again. The damaged batch is no longer the last, so
+//! raft-engine keeps it. Its entries are then damaged like any other entries.
 //!
-//! If the opening has met a bad block, that may be the reason why bytes do not verify. So it reports no damage then.
+//! If the opening has met an unreadable block, that block may be the reason why bytes do not verify. So the
+//! opening then fails with an error about that block, which a later attempt may get past, and not with an error
+//! about damage.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -17,14 +20,14 @@ use tidelog_engine::storage::{OpenMode, Position, Storage};
 
 use crate::raft_log::engine_error::{disk_error, engine_error, opening_panic};
 use crate::raft_log::torn_tail::SummaryMark;
-use crate::raft_log::watched_files::{Opening, Tail, WatchedFiles, WatchedHandle};
+use crate::raft_log::watched_files::{OpeningState, Tail, WatchedFiles, WatchedHandle};
 use crate::raft_log::{EngineLogOptions, RaftLogError, SyncPolicy};
 
 /// Most files that get an empty batch in one opening.
 const REPEATS_MAX: usize = 64;
 
 /// An open raft-engine.
-pub(super) struct Opened<F: FileSystem> {
+pub(super) struct OpenEngine<F: FileSystem> {
     pub(super) engine: Engine<WatchedFiles<F>>,
     pub(super) tail: Arc<Tail<WatchedHandle<F>>>,
     /// Whether the opening has got past a bad block.
@@ -39,12 +42,13 @@ pub(super) fn open_engine<F: FileSystem + 'static>(
     options: EngineLogOptions,
     mark: SummaryMark,
     policy: &Arc<dyn SyncPolicy>,
-) -> Result<Opened<F>, RaftLogError> {
+) -> Result<OpenEngine<F>, RaftLogError> {
     let at = |action| move |source| disk_error(dir, action, source);
     let files = Arc::new(files);
     let mut repeats = 0..REPEATS_MAX;
     loop {
-        let opening = Arc::new(Opening::of(storage.as_ref(), dir, mark).map_err(at("list the directory"))?);
+        let opening =
+            Arc::new(OpeningState::of(storage.as_ref(), dir, mark).map_err(at("list the directory"))?);
         let storage = Arc::clone(storage);
         let policy = Arc::clone(policy);
         let watched =
@@ -71,7 +75,7 @@ pub(super) fn open_engine<F: FileSystem + 'static>(
                 .map_err(|panic| blame(opening_panic(dir, panic.as_ref())))?
                 .map_err(|error| blame(engine_error(dir, "open the raft log", error)))?;
             opening.is_done();
-            return Ok(Opened { engine, tail, has_bad_block: bad_block.is_some() });
+            return Ok(OpenEngine { engine, tail, has_bad_block: bad_block.is_some() });
         };
 
         drop(opened);

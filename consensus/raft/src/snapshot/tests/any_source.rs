@@ -24,12 +24,12 @@ fn fetch_from(
     let mut asked = Vec::new();
     for _ in 0..1_000 {
         match fetcher.next_step()? {
-            Next::Staged(staged) => return Ok((staged, asked)),
-            ask @ Next::Ask { from, .. } => {
+            FetchStep::Staged(staged) => return Ok((staged, asked)),
+            ask @ FetchStep::Ask { from, .. } => {
                 asked.push(from);
                 match nodes.get(&from) {
                     Some(exports) => serve(exports, fetcher, &ask, u64::MAX)?,
-                    None => fetcher.ended(Ended::Broken("it is down".to_owned()))?,
+                    None => fetcher.ended(TransferEnd::Broken("it is down".to_owned()))?,
                 }
             }
         }
@@ -50,7 +50,7 @@ fn if_the_leader_fails_during_a_transfer_another_node_continues_it() {
 
     for _ in 0..5 {
         let ask = fetcher.next_step().unwrap();
-        assert!(matches!(ask, Next::Ask { from: NodeId(0), .. }), "the leader is asked first");
+        assert!(matches!(ask, FetchStep::Ask { from: NodeId(0), .. }), "the leader is asked first");
         leader.serve(&mut fetcher, &ask, 1_500).unwrap();
     }
 

@@ -79,8 +79,8 @@ fn a_segment_with_a_damaged_range_is_not_reused() {
     fetcher.distrust(vec![(log(0), Offset(2)..Offset(3))]);
     let staged = loop {
         match fetcher.next_step().unwrap() {
-            Next::Staged(staged) => break staged,
-            ask @ Next::Ask { .. } => leader.serve(&mut fetcher, &ask, u64::MAX).unwrap(),
+            FetchStep::Staged(staged) => break staged,
+            ask @ FetchStep::Ask { .. } => leader.serve(&mut fetcher, &ask, u64::MAX).unwrap(),
         }
     };
 
@@ -114,8 +114,8 @@ fn a_manifest_with_another_hash_or_group_is_refused() {
     let last = bytes.len() - 1;
     bytes[last] ^= 1;
     fetcher.arrived(&bytes).unwrap();
-    fetcher.ended(Ended::Complete).unwrap();
-    let Next::Ask { position: 0, attempt: 1, .. } = fetcher.next_step().unwrap() else { panic!() };
+    fetcher.ended(TransferEnd::Complete).unwrap();
+    let FetchStep::Ask { position: 0, attempt: 1, .. } = fetcher.next_step().unwrap() else { panic!() };
 
     let mut other = leader.manifest.clone();
     other.group = tidelog_wire::ids::GroupId(99);
@@ -128,8 +128,8 @@ fn a_manifest_with_another_hash_or_group_is_refused() {
     let mut fetcher = Fetcher::new(storage, &follower.dir, super::site::CLUSTER, metadata).unwrap();
     fetcher.next_step().unwrap();
     fetcher.arrived(&bytes).unwrap();
-    fetcher.ended(Ended::Complete).unwrap();
-    assert!(matches!(fetcher.next_step().unwrap(), Next::Ask { position: 0, attempt: 1, .. }));
+    fetcher.ended(TransferEnd::Complete).unwrap();
+    assert!(matches!(fetcher.next_step().unwrap(), FetchStep::Ask { position: 0, attempt: 1, .. }));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use tidelog_wire::ids::Term;
 
 use super::super::*;
 use super::site::{CONFIG, GROUP, Leader, Site, entry};
-use crate::core::InstallSnapshot;
+use crate::core::SnapshotInstallation;
 use crate::raft_log::{GroupWrite, InstallChange, InstallMark, RaftLog, SimLog, SimLogOptions};
 
 fn raft_log(site: &Site) -> SimLog {
@@ -56,7 +56,7 @@ fn install_with(site: &mut Site, leader: &Leader, log: &SimLog) -> Result<Checkp
         ..GroupWrite::new(GROUP)
     };
     log.write(&[set], true)?;
-    let switch = InstallSnapshot { group: GROUP, mark: mark(leader), hard_state: hard_state(leader) };
+    let switch = SnapshotInstallation { group: GROUP, mark: mark(leader), hard_state: hard_state(leader) };
     install(&site.engine(), log, &switch)
 }
 
@@ -67,7 +67,7 @@ fn restart(site: &mut Site) -> bool {
     let held = log.load(GROUP).unwrap();
     if let Some(mark) = held.install {
         site.writers.clear();
-        let switch = InstallSnapshot { group: GROUP, mark, hard_state: held.hard_state };
+        let switch = SnapshotInstallation { group: GROUP, mark, hard_state: held.hard_state };
         let checkpoint = install(&site.engine(), &log, &switch).unwrap();
         site.open_logs(&checkpoint);
     }
@@ -232,7 +232,7 @@ fn a_crash_while_finishing_an_installation_is_recovered_too() {
             site.writers.clear();
             site.disk.stop_at(site.disk.changes() + second);
 
-            let switch = InstallSnapshot { group: GROUP, mark, hard_state: hard_state(&leader) };
+            let switch = SnapshotInstallation { group: GROUP, mark, hard_state: hard_state(&leader) };
             drop(install(&site.engine(), &log, &switch));
             drop(log);
             site.close();

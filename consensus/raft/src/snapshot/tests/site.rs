@@ -19,7 +19,7 @@ use tidelog_wire::ids::{
 use tidelog_wire::records::{BatchBuilder, BuilderLimits};
 
 use super::super::*;
-use crate::core::FetchSnapshot;
+use crate::core::SnapshotFetch;
 use crate::transport::{BulkObject, BulkSource};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -44,7 +44,7 @@ pub(super) fn batch(number: u64) -> Batch {
         let time = TimestampMs(1_000 + i64::try_from(number).unwrap());
         assert!(matches!(
             builder.push(time, None, Some(value.as_bytes()), &[]),
-            Ok(tidelog_wire::records::Pushed::Taken)
+            Ok(tidelog_wire::records::PushOutcome::Taken)
         ));
     }
     builder.build(None).unwrap()
@@ -146,7 +146,7 @@ impl Site {
                     state: writer.state(),
                     producers: ProducerTable::new(),
                     damage: Vec::new(),
-                    compacted: tidelog_engine::log::compaction::Compacted::default(),
+                    compacted: tidelog_engine::log::compaction::CompactionProgress::default(),
                     closed: false,
                 })
                 .collect(),
@@ -179,7 +179,7 @@ pub(super) struct Leader {
     pub(super) site: Site,
     pub(super) exports: Exports,
     pub(super) manifest: Manifest,
-    pub(super) metadata: FetchSnapshot,
+    pub(super) metadata: SnapshotFetch,
 }
 
 impl Leader {
@@ -202,7 +202,7 @@ impl Leader {
         let exports = Exports::new(Arc::clone(&site.storage), &site.dir);
         let pinned = site.engine().pin(manifest.files().map(|(log, file)| (log, file.base)).collect());
         let exported = exports.offer(manifest.clone(), Arc::new(pinned)).unwrap();
-        let metadata = FetchSnapshot {
+        let metadata = SnapshotFetch {
             group: GROUP,
             from: NodeId(0),
             snapshot: exported.snapshot,
@@ -239,7 +239,7 @@ impl Leader {
     pub(super) fn serve(
         &self,
         fetcher: &mut Fetcher,
-        ask: &Next,
+        ask: &FetchStep,
         bytes_max: u64,
     ) -> Result<(), SnapshotError> {
         serve(&self.exports, fetcher, ask, bytes_max)
@@ -254,8 +254,8 @@ impl Leader {
     pub(super) fn finish(&self, fetcher: &mut Fetcher) -> Result<StagedSnapshot, SnapshotError> {
         for _ in 0..1_000 {
             match fetcher.next_step()? {
-                Next::Staged(staged) => return Ok(staged),
-                ask @ Next::Ask { .. } => self.serve(fetcher, &ask, u64::MAX)?,
+                FetchStep::Staged(staged) => return Ok(staged),
+                ask @ FetchStep::Ask { .. } => self.serve(fetcher, &ask, u64::MAX)?,
             }
         }
         panic!("the fetch never ends");
@@ -266,20 +266,21 @@ impl Leader {
 pub(super) fn serve(
     exports: &Exports,
     fetcher: &mut Fetcher,
-    ask: &Next,
+    ask: &FetchStep,
     bytes_max: u64,
 ) -> Result<(), SnapshotError> {
-    let Next::Ask { request, position, .. } = ask else { panic!("{ask:?} is not a request") };
+    let FetchStep::Ask { request, position, .. } = ask else { panic!("{ask:?} is not a request") };
     let mut object = match exports.open(NodeId(1), request.clone()) {
         Ok(object) => object,
-        Err(why) => return fetcher.ended(Ended::Broken(why.to_string())),
+        Err(why) => return fetcher.ended(TransferEnd::Broken(why.to_string())),
     };
     let end = object.total().min(position.saturating_add(bytes_max));
     if let Err(error) = pump(fetcher, &mut *object, *position, end) {
-        return fetcher.ended(Ended::Broken(error.to_string()));
+        return fetcher.ended(TransferEnd::Broken(error.to_string()));
     }
 
-    let how = if end == object.total() { Ended::Complete } else { Ended::Broken("cut off".to_owned()) };
+    let how =
+        if end == object.total() { TransferEnd::Complete } else { TransferEnd::Broken("cut off".to_owned()) };
     fetcher.ended(how)
 }
 

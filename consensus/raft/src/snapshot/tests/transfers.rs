@@ -57,7 +57,7 @@ fn progress_rises_to_the_length_of_all_files_and_counts_reused_ones() {
     let mut fetcher = leader.fetcher(&follower);
     let all = leader.manifest.file_bytes();
     let mut seen = vec![fetcher.progress()];
-    while let ask @ Next::Ask { .. } = fetcher.next_step().unwrap() {
+    while let ask @ FetchStep::Ask { .. } = fetcher.next_step().unwrap() {
         leader.serve(&mut fetcher, &ask, 500).unwrap();
         seen.push(fetcher.progress());
     }
@@ -187,8 +187,8 @@ fn an_interrupted_transfer_continues_where_it_stopped() {
     let mut breaks = 0;
     let staged = loop {
         match fetcher.next_step().unwrap() {
-            Next::Staged(staged) => break staged,
-            ask @ Next::Ask { .. } => {
+            FetchStep::Staged(staged) => break staged,
+            ask @ FetchStep::Ask { .. } => {
                 breaks += 1;
                 leader.serve(&mut fetcher, &ask, 1_500).unwrap();
             }
@@ -224,7 +224,7 @@ fn a_fetch_fails_after_several_rounds_without_a_byte() {
     let mut fetcher = leader.fetcher(&follower);
     let gave_up = loop {
         match fetcher.next_step() {
-            Ok(_) => fetcher.ended(Ended::Broken("no route".to_owned())).unwrap(),
+            Ok(_) => fetcher.ended(TransferEnd::Broken("no route".to_owned())).unwrap(),
             Err(error) => break error,
         }
     };
@@ -306,7 +306,7 @@ fn a_slow_transfer_keeps_its_export() {
     let manifest = fetcher.next_step().unwrap();
     leader.serve(&mut fetcher, &manifest, u64::MAX).unwrap();
 
-    while let ask @ Next::Ask { .. } = fetcher.next_step().unwrap() {
+    while let ask @ FetchStep::Ask { .. } = fetcher.next_step().unwrap() {
         now_ms += 50_000;
         assert_eq!(leader.exports.expire(now_ms), []);
         leader.serve(&mut fetcher, &ask, 100).unwrap();

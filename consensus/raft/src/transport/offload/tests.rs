@@ -38,7 +38,7 @@ impl AsyncUdpSocket for Kernel {
         }
         assert!(call.contents.len() <= CALL_BYTES_MAX.into());
         let packets = call.contents.chunks(call.segment_size.unwrap_or(usize::MAX)).map(<[u8]>::to_vec);
-        self.calls.lock().unwrap().push((call.destination.port(), packets.collect()));
+        self.calls.lock().push((call.destination.port(), packets.collect()));
         Ok(())
     }
 
@@ -100,14 +100,14 @@ impl Sender {
     }
 
     fn packets_per_call(&self) -> Vec<usize> {
-        self.kernel.calls.lock().unwrap().iter().map(|(_, packets)| packets.len()).collect()
+        self.kernel.calls.lock().iter().map(|(_, packets)| packets.len()).collect()
     }
 
     /// Each peer gets exactly the packets that the socket has taken for it, in their order.
     async fn assert_delivered(&self) {
-        eventually_async("all trains have left", async || locked(&self.socket.trains).is_empty()).await;
+        eventually_async("all trains have left", async || self.socket.trains.lock().is_empty()).await;
 
-        let calls = self.kernel.calls.lock().unwrap().clone();
+        let calls = self.kernel.calls.lock().clone();
         let with_port = |(port, packets): (u16, Vec<_>)| packets.into_iter().map(move |one| (port, one));
         let mut delivered: Vec<_> = calls.into_iter().flat_map(with_port).collect();
         let mut taken = self.taken.clone();

@@ -41,9 +41,9 @@ impl Resolver for Script {
 
 /// Lookups wait until the test has set the address.
 #[derive(Debug, Default)]
-struct Held(watch::Sender<Option<SocketAddr>>);
+struct BlockedResolver(watch::Sender<Option<SocketAddr>>);
 
-impl Resolver for Held {
+impl Resolver for BlockedResolver {
     fn lookup(&self, _: &HostName, _: u16) -> Lookup {
         let mut address = self.0.subscribe();
         Box::pin(async move {
@@ -124,7 +124,7 @@ async fn a_hanging_resolver_does_not_block_a_peers_other_address() {
 async fn a_late_dial_leaves_the_connection_in_use_and_does_not_delay_the_next_dial() {
     let authority = Authority::create(CLUSTER).unwrap();
     let [zero_at, one_at] = free_addresses::<2>();
-    let name = Arc::new(Held::default());
+    let name = Arc::new(BlockedResolver::default());
     let slow = TransportConfig {
         resolver: name.clone(),
         peers: BTreeMap::from([(NodeId(1), "node-1.tidelog:7411".parse().unwrap())]),

@@ -221,3 +221,18 @@ async fn one_transfer_too_many_is_refused_not_queued() {
     drop(release);
     read_all(&mut first).await.unwrap();
 }
+
+/// Regression: a caller gave up while its large request was still being sent. quinn finishes a stream that is dropped, so
+/// the peer took the half request for a violation, and closed the connection with all of its raft traffic.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_abandoned_request_leaves_the_connection_open() {
+    let tuning = TransportTuning { stream_window_bytes: 1 << 20, ..long_timeouts() };
+    let (_zero, one) = serving_pair(plain(), tuning).await;
+    let beyond_window = Bytes::from(vec![7; 4 << 20]);
+    let abandoned = one.transport.ask(NodeId(0), beyond_window.clone());
+    assert!(futures_util::FutureExt::now_or_never(abandoned).is_none());
+
+    // The rest of the first request arrives before the end of this one.
+    let answer = one.transport.ask(NodeId(0), beyond_window.clone()).await.unwrap();
+    assert!(answer == beyond_window);
+}

@@ -88,7 +88,7 @@ async fn a_quiet_group_does_not_wait_for_one_that_fills_the_link_and_the_queue()
     let (zero, mut one) = full_pair().await;
 
     let send = |group| zero.transport.send(NodeId(1), Lane::Append, group, numbered(1).into());
-    assert_eq!(send(GROUP), Err(Dropped::Full));
+    assert_eq!(send(GROUP), Err(DropReason::Full));
     assert_eq!(send(GroupId(4)), Ok(()));
     while one.message().await.2 != numbered(1) {}
 

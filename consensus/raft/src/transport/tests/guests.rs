@@ -6,7 +6,7 @@ use super::*;
 fn directory(index: u64, members: &[(u64, SocketAddr)], named: bool) -> Directory {
     let known = |node: u64, address: SocketAddr| {
         let Identity { incarnation, boot_epoch, .. } = hello(node, 1);
-        let seen = Seen { incarnation, boot_epoch, session: node + 1000 };
+        let seen = NodeStart { incarnation, boot_epoch, session: node + 1000 };
         KnownNode { address: Some(address.into()), registration: KnownIncarnation::Bound(seen) }
     };
     Directory {
@@ -52,7 +52,7 @@ async fn a_guest_may_send_rpcs_and_becomes_a_member_once_registered() {
     assert!(fetched.contains("E1323"), "{fetched}");
     assert_eq!(
         zero.transport.send(NodeId(9), Lane::Control, GROUP, Bytes::new().into()),
-        Err(Dropped::Guest)
+        Err(DropReason::Guest)
     );
 
     nine.transport.send(NodeId(0), Lane::Control, GROUP, Bytes::from_static(b"vote for me").into()).unwrap();

@@ -269,7 +269,7 @@ async fn a_peer_that_does_not_read_costs_a_bounded_queue() {
 
     let message = Bytes::from(vec![0; 1 << 20]);
     let sent = (0..200).map(|_| node.transport.send(NodeId(1), Lane::Append, GROUP, message.clone().into()));
-    let full = sent.filter(|sent| *sent == Err(Dropped::Full)).count();
+    let full = sent.filter(|sent| *sent == Err(DropReason::Full)).count();
     assert!(full > 100, "{full} of 200 MiB were dropped");
     assert_eq!(node.transport.metrics().dropped_full().get(), u64::try_from(full).unwrap());
 
@@ -277,7 +277,7 @@ async fn a_peer_that_does_not_read_costs_a_bounded_queue() {
     node.transport.send(NodeId(1), Lane::Control, GROUP, Bytes::from_static(b"beat").into()).unwrap();
     assert_eq!(
         node.transport.send(NodeId(7), Lane::Control, GROUP, Bytes::new().into()),
-        Err(Dropped::Unknown)
+        Err(DropReason::Unknown)
     );
     drop(deaf.endpoint);
 }

@@ -8,13 +8,13 @@ use crate::channels::ends::LogEnd;
 use crate::outcome::Outcome;
 
 #[derive(Default)]
-struct Done {
+struct FakeProgress {
     open: BTreeSet<(GroupId, LogId)>,
     closed: BTreeMap<(GroupId, Generation), LeaderEpoch>,
     ends: BTreeMap<(GroupId, Generation), Ends>,
 }
 
-impl Done {
+impl FakeProgress {
     /// Applies the proposals as the leaders of the groups would.
     fn carry_out(&mut self, catalogue: &mut Catalogue, proposals: Vec<(GroupId, Command)>) {
         for (group, command) in proposals {
@@ -53,7 +53,7 @@ impl Done {
     }
 }
 
-impl GroupProgress for Done {
+impl GroupProgress for FakeProgress {
     fn is_open(&self, group: GroupId, log: LogId) -> bool {
         self.open.contains(&(group, log))
     }
@@ -87,7 +87,7 @@ fn with_channel() -> (Catalogue, Generation) {
 #[test]
 fn a_channel_is_opened_reported_closed_and_deleted() {
     let (mut catalogue, generation) = with_channel();
-    let mut done = Done::default();
+    let mut done = FakeProgress::default();
     assert!(reconcile(&catalogue, &done, &leading([3])).is_empty(), "it has none of the logs");
     for leader in [1, 2] {
         for step in ["open", "report"] {
@@ -117,7 +117,7 @@ fn a_channel_is_opened_reported_closed_and_deleted() {
 #[test]
 fn added_partitions_are_opened_and_reported() {
     let (mut catalogue, generation) = with_channel();
-    let mut done = Done::default();
+    let mut done = FakeProgress::default();
     let change = ChannelChange::Partitions { count: 5 };
     let steps = ["open", "report"];
     for _ in steps {
@@ -142,7 +142,7 @@ fn added_partitions_are_opened_and_reported() {
 #[test]
 fn the_meta_leader_reports_what_it_sees_applied() {
     let (mut catalogue, generation) = with_channel();
-    let mut done = Done::default();
+    let mut done = FakeProgress::default();
     let opened = reconcile(&catalogue, &done, &leading([1, 2]));
     done.carry_out(&mut catalogue, opened);
     let reports = reconcile(&catalogue, &done, &leading([0]));
@@ -157,7 +157,7 @@ fn the_meta_leader_reports_what_it_sees_applied() {
 fn a_channel_deleted_before_it_was_open_is_closed_nevertheless() {
     let (mut catalogue, generation) = with_channel();
     catalogue.apply(MetaCommand::DeleteChannels(vec![generation]));
-    let proposals = reconcile(&catalogue, &Done::default(), &leading([0, 1, 2]));
+    let proposals = reconcile(&catalogue, &FakeProgress::default(), &leading([0, 1, 2]));
     let close = Command::CloseLogs { generations: vec![generation] };
     assert_eq!(proposals, [(GroupId(1), close.clone()), (GroupId(2), close)]);
 }
@@ -167,7 +167,7 @@ fn a_channel_deleted_before_it_was_open_is_closed_nevertheless() {
 #[test]
 fn a_channel_that_is_created_again_continues_where_it_ended() {
     let (mut catalogue, generation) = with_channel();
-    let mut done = Done::default();
+    let mut done = FakeProgress::default();
     let end = |offset, cursors: &[&str]| LogEnd {
         offset: Offset(offset),
         cursors: cursors.iter().map(|name| (*name).to_owned()).collect(),
@@ -208,7 +208,7 @@ fn a_channel_that_is_created_again_continues_where_it_ended() {
 #[test]
 fn a_node_that_leads_nothing_proposes_nothing() {
     let (catalogue, _) = with_channel();
-    assert!(reconcile(&catalogue, &Done::default(), &leading([])).is_empty());
+    assert!(reconcile(&catalogue, &FakeProgress::default(), &leading([])).is_empty());
 }
 
 /// Past bug: a single node had lost the entry that deleted a channel. It tried to open the
@@ -216,7 +216,7 @@ fn a_node_that_leads_nothing_proposes_nothing() {
 #[test]
 fn permanently_closed_logs_are_not_requested_again() {
     let (catalogue, generation) = with_channel();
-    let mut done = Done::default();
+    let mut done = FakeProgress::default();
     done.closed.extend([1, 2].map(|group| ((GroupId(group), generation), LeaderEpoch(5))));
     assert!(reconcile(&catalogue, &done, &leading([0, 1, 2])).is_empty());
 }

@@ -1,14 +1,16 @@
-//! The table of all settings.
+//! The table of all settings of a channel.
 //!
-//! A row has the description, the number in files and entries, the name, the apply version that
-//! introduced it, the allowed values, the default, and what the nodes do with the value. Parsing, checks,
-//! Kafka's description and the page `docs/reference/settings.md` all come from it.
+//! The parser, the checks, Kafka's description and the page `docs/reference/settings.md` must agree on each
+//! setting. So they all come from one row. A row has the description, the number in files and entries, the
+//! name, the apply version that introduced the setting, the allowed values, the default, and what the nodes
+//! do with the value.
 //!
-//! To add a setting, append a row with the next number, and read the value where it has its effect.
-//! A test then prints the new tables of the page. Numbers and the meaning of stored values never change.
+//! To add a setting, append a row with the next number, and read the value where it has its effect. A test
+//! then prints the new tables of the page. Numbers and the meaning of stored values never change.
 //!
-//! The rule for values: refuse one only if it promises something that the nodes do not keep. Tools that
-//! copy topics go on after a refusal, and then write to a topic without any of its settings.
+//! Refuse a value only if it promises a behaviour that the nodes do not have. Accept and store every other
+//! value, even if it has no effect. Tools that copy topics go on after a refusal, and then write to a topic
+//! without any of its settings.
 
 use std::sync::LazyLock;
 
@@ -95,20 +97,22 @@ settings! {
     /// With `delete`, the retention limits remove old records. With `compact`, the nodes keep the last
     /// record of each key, and take only records with a key.
     1 CleanupPolicy "cleanup.policy" since 1: ListOf(&["delete", "compact"]), Is("delete"), Honoured;
-    /// Largest batch, in bytes. It may be above or below the default.
+    /// Largest record batch that the channel accepts, in bytes. The value may be above or below the default.
     2 MaxMessageBytes "max.message.bytes" since 1:
         Int(0, BATCH_BYTES_MAX), Depends("`limits.batch_bytes` of the node"), Honoured;
     /// With `LogAppendTime`, the leader replaces the times of records by the time of their append.
     3 TimestampType "message.timestamp.type" since 1:
         OneOf(&["CreateTime", "LogAppendTime"]), Is("CreateTime"), Honoured;
-    /// Removes the oldest segments of a partition if the others have this many bytes.
+    /// Removes the oldest segments of a partition as long as the remaining segments have at least this many
+    /// bytes.
     4 RetentionBytes "retention.bytes" since 1: Limit(0), NO_LIMIT, Honoured;
-    /// Removes records at this time after their append.
+    /// Removes records this long after their append.
     5 RetentionMs "retention.ms" since 1: Limit(0), NO_LIMIT, Honoured;
-    /// Removes the oldest segments of a partition if the others have this many records. Kafka has no such
-    /// setting.
+    /// Removes the oldest segments of a partition as long as the remaining segments have at least this many
+    /// records. Kafka has no such setting.
     6 RetentionRecords "retention.records" since 1: Limit(0), NO_LIMIT, Honoured;
-    /// Seals a segment at this age. An eighth of `retention.ms` seals it, too.
+    /// Seals a segment at this age. A segment is also sealed when its age reaches an eighth of
+    /// `retention.ms`.
     7 SegmentMs "segment.ms" since 1: Limit(0), NO_LIMIT, Honoured;
     /// Deletes the channel after this time without appends and fetches. Kafka has no such setting.
     8 DeleteUnusedMs "delete.unused.ms" since 1: Limit(UNUSED_MS_MIN), NO_LIMIT, Honoured;
@@ -123,11 +127,12 @@ settings! {
     11 LocalRetentionMs "local.retention.ms" since 1: Long(-2), NO_LIMIT, Honoured;
     /// How long a tombstone stays after compaction has removed the older records of its key.
     12 DeleteRetentionMs "delete.retention.ms" since 1: Long(0), Is("86400000"), Honoured;
-    /// Compacts a log again once this part of it is new. The nodes round it to thousandths.
+    /// Compacts a partition again once this fraction of it is new since the last compaction. The nodes round
+    /// the value to thousandths.
     13 DirtyRatio "min.cleanable.dirty.ratio" since 1: Ratio, Is("0.5"), Honoured;
-    /// Younger records are not compacted.
+    /// Records younger than this are not compacted.
     14 MinCompactionLagMs "min.compaction.lag.ms" since 1: Long(0), Is("0"), Honoured;
-    /// Older records are compacted, however few they are.
+    /// Records older than this are compacted, however few they are.
     15 MaxCompactionLagMs "max.compaction.lag.ms" since 1: Long(0), LARGEST, Honoured;
     /// Seals a segment at this size. A change takes effect within seconds, and rewrites no segment.
     16 SegmentBytes "segment.bytes" since 1: Int(4 << 10, 4 << 30),
@@ -139,9 +144,9 @@ settings! {
     /// `LogAppendTime`.
     18 TimestampBeforeMaxMs "message.timestamp.before.max.ms" since 1: Long(0), LARGEST, Honoured;
 
-    /// A majority syncs each batch before the acknowledgement, which meets every value.
+    /// A majority of the replicas syncs each batch before the acknowledgement, so every value is already met.
     19 FlushMessages "flush.messages" since 1: Long(1), LARGEST, Stored;
-    /// A majority syncs each batch before the acknowledgement, which meets every value.
+    /// A majority of the replicas syncs each batch before the acknowledgement, so every value is already met.
     20 FlushMs "flush.ms" since 1: Long(0), LARGEST, Stored;
     /// Raft never elects a replica that lacks acknowledged records.
     21 UncleanLeaderElection "unclean.leader.election.enable" since 1: Boolean, Is("false"), Stored;
@@ -181,12 +186,14 @@ settings! {
     /// Work queues deliver a record with the header `tidelog-deliver-at` only from that time on. Only a new channel can get
     /// this setting, and it never changes. Kafka has no such setting.
     37 DeliveryDelay "delivery.delay.enable" since 2: Boolean, Is("false"), Honoured;
-    /// Also removes the segments that all work queues have finished, if the channel has one. Kafka has no such setting.
+    /// Also removes the segments whose records all share groups have finished. It has no effect unless the
+    /// channel has a work queue. Kafka has no such setting.
     38 RetentionFinished "retention.finished" since 2: Boolean, Is("false"), Honoured;
     /// The permission to write to a channel decides whether it may get dead letters.
     39 DeadLetterGroups "errors.deadletterqueue.group.enable" since 2: Boolean, Is("false"), Stored;
-    /// Refuses appends; open transactions may still end. It shows as `true` only once every partition refuses them. No prefix
-    /// can have it. Kafka has no such setting.
+    /// Refuses appends; open transactions may still end. It shows as `true` only once every partition refuses
+    /// appends. Set it for a single channel: it cannot be a default for a name prefix such as `logs.*`. Kafka
+    /// has no such setting.
     40 ReadOnly "read.only" since 2: Boolean, Is("false"), Honoured;
     /// Stores the record of a Kafka client with the header `tidelog-expected-offset` only at that offset. Conditional appends
     /// of other clients need no setting. Kafka has no such setting.

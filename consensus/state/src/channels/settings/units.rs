@@ -1,7 +1,10 @@
-//! The values of settings as people read and write them: `7 days` for `604800000`.
+//! Converts the values of settings to and from units: `7 days` for `604800000`.
 //!
-//! The end of a name says what it counts, also for share groups. No value is rounded, so a person can enter what is
-//! shown. The command line and the console convert values. The catalogue and all protocols have only numbers.
+//! The catalogue (the cluster's metadata) and all protocols have only plain numbers, which people cannot read
+//! well. So the command line and the console convert them here.
+//!
+//! The end of a name, such as `.ms` or `.bytes`, says what the setting counts, also for share groups. No
+//! value is rounded, so entering the shown text gives exactly the stored value.
 
 use super::Setting;
 

@@ -1,7 +1,7 @@
-//! The kinds of values that settings have: how to read, write, store and explain each.
+//! The kinds of values that settings have, and how to parse, print, store and explain each kind.
 //!
-//! A value is stored as a number if the number gives its text back. A ratio and a list of replicas are
-//! stored as they were set, so that a tool that compares sees no difference.
+//! A tool that sets a value and reads it back must see no difference. So a value is stored as a number only
+//! if the number gives its text back. A ratio and a list of replicas are stored as the text that was set.
 
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, NodeId, Offset, Partit
 
 use crate::access::tests::users::{allow, set_user};
 use crate::channels::command::ChannelStart;
-use crate::channels::ends::{Beginning, ClosedLogs, Ends, LogEnd};
+use crate::channels::ends::{ClosedLogs, Ends, LogBeginning, LogEnd};
 use crate::channels::generations::START_OFFSET_MAX;
 use crate::channels::settings::{LOG_APPEND_TIME, Setting, Settings};
 use crate::command::MetaCommand;
@@ -96,7 +96,7 @@ fn golden() -> Catalogue {
     assert_eq!(catalogue.apply(change), Outcome::Noted);
 
     let begin =
-        |(offset, chain)| Beginning { offset: Offset(offset), chain: tidelog_wire::ids::Chain(chain) };
+        |(offset, chain)| LogBeginning { offset: Offset(offset), chain: tidelog_wire::ids::Chain(chain) };
     let restored = MetaCommand::CreateChannels {
         channels: vec![creation("restored", 2)],
         settings: Settings::new(),

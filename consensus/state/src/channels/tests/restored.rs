@@ -5,7 +5,7 @@ use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_wire::ids::{Chain, ChannelUuid, LogId, Offset, TimestampMs};
 
 use crate::channels::command::{ChannelStart, NewChannel};
-use crate::channels::ends::Beginning;
+use crate::channels::ends::LogBeginning;
 use crate::channels::settings::Settings;
 use crate::command::{Command, MetaCommand};
 use crate::machine::tests::offsets;
@@ -14,14 +14,14 @@ use crate::outcome::{Outcome, Refusal};
 use crate::versions::APPLY_VERSION;
 
 /// A batch of the source, with the end and the chain of the log before it.
-struct Copied {
+struct SourceBatch {
     base: Offset,
     before: Chain,
     batch: Bytes,
 }
 
 /// Appends `counts` batches to log 1 and trims it to the second one. Returns the batches from there on.
-fn source(world: &mut World, counts: &[i32]) -> Vec<Copied> {
+fn source(world: &mut World, counts: &[i32]) -> Vec<SourceBatch> {
     world.apply(open(1));
     let mut copied = Vec::new();
     let mut base = Offset(0);
@@ -31,7 +31,7 @@ fn source(world: &mut World, counts: &[i32]) -> Vec<Copied> {
         let command = append(1, 7 + i64::from(sequence), 0, 0, *count);
         let Command::Append { batch, .. } = command.clone() else { panic!() };
         let Outcome::Appended { last_offset, chain, .. } = world.apply(command) else { panic!() };
-        copied.push(Copied { base, before, batch });
+        copied.push(SourceBatch { base, before, batch });
         base = last_offset.plus(1);
         before = chain;
     }
@@ -41,7 +41,7 @@ fn source(world: &mut World, counts: &[i32]) -> Vec<Copied> {
 }
 
 /// Creates the channel `restored`, whose log begins at `first`.
-fn restore(world: &mut World, first: &Copied) -> LogId {
+fn restore(world: &mut World, first: &SourceBatch) -> LogId {
     let channel = NewChannel {
         name: "restored".to_owned(),
         uuid: ChannelUuid(9),
@@ -50,7 +50,7 @@ fn restore(world: &mut World, first: &Copied) -> LogId {
         segment_bytes: 4096,
     };
 
-    let begins = vec![Beginning { offset: first.base, chain: first.before }];
+    let begins = vec![LogBeginning { offset: first.base, chain: first.before }];
     let start = ChannelStart::Restored { begins, epoch_base: 0 };
     let command = MetaCommand::CreateChannels { channels: vec![channel], settings: Settings::new(), start };
     let Outcome::ChannelsCreated(created) = world.apply_meta(Command::Meta(command)) else { panic!() };
@@ -58,7 +58,7 @@ fn restore(world: &mut World, first: &Copied) -> LogId {
     log(created[0].as_ref().unwrap().get())
 }
 
-fn copy(log: LogId, Copied { base, before, batch }: &Copied) -> Command {
+fn copy(log: LogId, SourceBatch { base, before, batch }: &SourceBatch) -> Command {
     let base = *base;
     let chain = *before;
     let batch = batch.clone();

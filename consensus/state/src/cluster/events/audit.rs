@@ -1,9 +1,12 @@
-//! The event of a change that somebody asked for: who changed which channel, user, permission, quota or member.
+//! Makes the event for a change that somebody asked for. An *event* is a line in the history of the cluster,
+//! here: who changed which channel, user, permission, quota or member.
 //!
-//! The entry of the change has its cause, so there is never one without the other. The text comes from a comparison of
-//! the catalogue before and after. So a command that is refused or repeated makes no event.
+//! No crash may leave a change without its event. So the entry of the change also names who caused it, and
+//! apply makes the event. The text comes from a comparison of the catalogue (the cluster's metadata) before
+//! and after the command. So a refused or repeated command makes no event.
 //!
-//! The texts are a part of the replicated state. Other words need a new apply version (`crate::versions`).
+//! The texts are a part of the replicated state. All releases must compute the same texts, so a change of the
+//! wording needs a new apply version (`crate::versions`).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,8 @@
-//! What nodes tell the meta group for its list of events.
+//! What nodes send for the list of events, the history of the cluster. A *note* reports something that a node
+//! has seen. A *cause* says who asked for a change.
+//!
+//! An event may contain names that a client has chosen, and such a name must not forge a line of the list. So
+//! this file also has the functions that quote, escape and shorten texts.
 //!
 //! Not here: the list (`super::list`), and how a node sends its notes (`tidelog_node::runtime`).
 

@@ -1,6 +1,8 @@
-//! Failed restore drills. Each stays until its records are verified in the archive, or nobody needs them any more.
+//! Failed restore drills: tests in which the archive could not restore some records.
 //!
-//! They are in the catalogue, so that neither a restart nor a new leader makes a damaged archive look good.
+//! Neither a restart nor a new leader may make a damaged archive look good. So the catalogue (the cluster's
+//! metadata) keeps each failure until its records are verified in the archive, or until nobody needs them any
+//! more. It does so for at most 256 logs. A further failure is only listed as an event.
 
 use std::ops::Range;
 

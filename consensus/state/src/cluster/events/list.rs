@@ -1,11 +1,17 @@
-//! The list of events: what happened in the cluster, and who caused it.
+//! The bounded list of events: what happened in the cluster, and who caused it.
 //!
-//! 1. An event comes from the note of a node (`super::notes`), or from a change (`super::audit`).
-//! 2. It gets the next number. Each kind keeps its newest events, within limits of its own. So a storm of
-//!    elections never pushes out who changed a permission.
-//! 3. In a cluster with an audit log, a full kind drops an event of its busiest actor. So no tenant pushes out the changes of others.
+//! The catalogue (the cluster's metadata) cannot keep all events. But a storm of elections must not push out
+//! who changed a permission.
 //!
-//! The events are in persistent maps. So a change of the catalogue copies none of them.
+//! 1. An event comes from a *note*, in which a node reports what it has seen (`super::notes`), or from a
+//!    change that somebody asked for (`super::audit`). It gets the next number.
+//! 2. Each kind of event, such as changes of access or of members, has limits of its own. A full kind drops
+//!    its oldest event.
+//! 3. In a cluster with an audit log, a full kind instead drops the oldest event of the *actor* (user or
+//!    client) whose events take the most space. So a busy client does not push out the changes of other
+//!    clients.
+//!
+//! The events are in persistent maps. So a change of the catalogue copies no event.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -26,7 +32,7 @@ const EVENTS_MAX: usize = EVENTS_PER_KIND_MAX * EventKind::ALL.len();
 /// The newest events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Events {
-    kinds: BTreeMap<EventKind, OfKind>,
+    kinds: BTreeMap<EventKind, EventsOfKind>,
     /// The start of each node that has sent notes last, and the number of its next note.
     pub(super) senders: BTreeMap<NodeId, ((Incarnation, BootEpoch), u64)>,
 }
@@ -41,12 +47,12 @@ pub(super) enum Eviction {
 
 /// The events of one kind, by number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct OfKind {
+struct EventsOfKind {
     events: PersistentMap<u64, Event>,
     bytes: usize,
 }
 
-impl OfKind {
+impl EventsOfKind {
     fn insert(&mut self, event: Event) {
         self.bytes += bytes_of(&event);
         self.events.insert_mut(event.number, event);
@@ -93,6 +99,7 @@ impl Events {
             of_kind.bytes -= bytes;
             of_kind.events.remove_mut(&oldest);
         }
+        debug_assert_eq!(self.last(), number, "the newest event is never dropped");
         Some(event)
     }
 
@@ -134,7 +141,7 @@ impl Field for Events {
             events.kinds.entry(event.kind).or_default().insert(event);
         }
 
-        if events.kinds.values().any(OfKind::is_too_large) {
+        if events.kinds.values().any(EventsOfKind::is_too_large) {
             return Err(MalformedField { field, problem: "more of one kind than are allowed" });
         }
         events.senders = from.get("senders")?;

@@ -1,10 +1,13 @@
-//! Losses: acknowledged records that are gone, or may be. Each stays until an operator acknowledges it.
+//! Losses: acknowledged records that are gone, or may be gone.
 //!
-//! A node names a loss by a key. The catalogue remembers the key longer than the loss, so every node may report
-//! the same loss again and again.
+//! An operator must learn of every loss, but the bounded list of events may drop an event before anybody has
+//! read it. So a loss stays in a list of its own until an operator acknowledges it.
 //!
-//! **The limit hides no loss.** If the list is full, the oldest acknowledged loss leaves it. If there is none, the
-//! two oldest losses become one.
+//! A node names a loss by a key. The catalogue (the cluster's metadata) remembers the key longer than the
+//! loss, so a loss counts once, even if every node reports it again and again.
+//!
+//! **The limit hides no loss.** If the list is full, the oldest acknowledged loss leaves it. If no loss is
+//! acknowledged, the two oldest losses are merged.
 
 use std::collections::BTreeSet;
 
@@ -74,6 +77,8 @@ impl Losses {
         if self.list.size() > LOSSES_MAX {
             self.shrink();
         }
+        debug_assert!(self.list.size() <= LOSSES_MAX, "a checkpoint has space for all losses");
+        debug_assert!(self.list.contains_key(&number), "the newest loss never leaves the list");
         true
     }
 

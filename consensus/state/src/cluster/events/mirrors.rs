@@ -1,6 +1,9 @@
-//! The events of a mirror's changes, as in `super::audit`, and the loss of a failover.
+//! Makes the events (lines in the history of the cluster) for the changes of a mirror, in the same way as
+//! `super::audit`. A *mirror* copies the topics of another cluster, its *source*.
 //!
-//! The entry that decides a failover also records its loss. So no crash leaves one without the other.
+//! A *failover* makes the copies writable without waiting for the source. It loses the records that only the
+//! source had, and operators must learn of that. So the entry that decides a failover also records its loss.
+//! No crash leaves a failover without its loss.
 
 use tidelog_messages::protocol::{EventKind, PromotedLog, PromotionKind};
 use tidelog_wire::ids::{Generation, TimestampMs};

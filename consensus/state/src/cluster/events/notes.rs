@@ -1,7 +1,10 @@
-//! Records the notes of nodes, and reads the events and losses that come from them.
+//! Turns notes into events and losses, and reads both lists. In a *note*, a node reports something that it
+//! has seen. *Events* are the history of the cluster, and *losses* are acknowledged records that may be gone.
 //!
-//! **No note counts twice.** Each start of a node numbers its notes, and the catalogue knows the next number. It
-//! refuses the notes of a start that it does not list, because it has forgotten their numbers.
+//! A node sends a note again if it gets no answer, and no note may count twice. So each start of a node
+//! numbers its notes, and the catalogue (the cluster's metadata) stores the next number. The catalogue keeps
+//! that number for only one start of each node. So it refuses notes from any start but the one that the node
+//! has registered last.
 //!
 //! Not here: the limits of the lists (`super::list`, `super::losses`).
 

@@ -54,7 +54,7 @@ fn a_cause_neither_nests_nor_changes_the_rules_of_its_command() {
     assert_eq!(drain.plain().proposer(), Proposer::Leader);
     assert!(!MetaCommand::create(vec![new_channel()]).caused_by(cause()).is_repeatable());
     for inner in [drain, MetaCommand::JoinNode(record())] {
-        let nested = MetaCommand::Audited(Audited { cause: cause(), command: Box::new(inner) });
+        let nested = MetaCommand::Audited(AuditedCommand { cause: cause(), command: Box::new(inner) });
         let (context, data) = encode(Command::Meta(nested));
         assert!(matches!(decode(GroupId::META, &entry(context, data)), Err(EntryError::Malformed { .. })));
     }

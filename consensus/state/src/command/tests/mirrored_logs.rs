@@ -1,7 +1,7 @@
 //! Golden bytes of the commands for mirrored logs.
 
 use super::*;
-use crate::mirrors::{CopyNote, Fetched, Halt, LogMode, LogsCommand, ModeChange};
+use crate::mirrors::{CopyNote, Halt, LogMode, LogsCommand, ModeChange, SourceFetch};
 
 pub(super) fn golden() -> Vec<Golden> {
     let log = LogId { generation: Generation(4), partition: Partition(1) };
@@ -11,7 +11,8 @@ pub(super) fn golden() -> Vec<Golden> {
     let chain = Chain(3);
     let start = Offset(10);
     let gap_to = Offset(75);
-    let copy = Box::new(Fetched { end, chain, start, gap_to, source_end, complete_at, is_unproven: true });
+    let copy =
+        Box::new(SourceFetch { end, chain, start, gap_to, source_end, complete_at, is_unproven: true });
     let append_time = TimestampMs(2_000);
     let batches = Bytes::from_static(b"batches");
     let change = |mode| ModeChange { log, revision: 9, mode, epoch_base: 100, gap: Some(1_000), source_end };

@@ -6,13 +6,13 @@ use tidelog_wire::ids::{ProducerId, QueueId};
 use super::*;
 use crate::channels::settings::Settings;
 use crate::queues::{
-    DeadLetter, Failure, Filter, FilterHistory, Holder, Opening, Outbox, Progress, QueueChange, QueueKey,
-    RecordState, ShareChange, Span, Unfinished,
+    DeadLetter, Failure, Filter, FilterHistory, Holder, Outbox, Progress, QueueChange, QueueKey,
+    QueueOpening, RecordState, ShareChange, Span, UnfinishedRecord,
 };
 
 fn change(time: TimestampMs) -> QueueChange {
     let record = |state| {
-        Some(Unfinished {
+        Some(UnfinishedRecord {
             state,
             deliveries: 3,
             failures: 2,
@@ -78,7 +78,7 @@ pub(super) fn golden() -> Vec<Golden> {
     let key = QueueKey { log: log(), queue };
     let change = change(time);
     let restore = QueueCommand::Restore { key, change: Box::new(change.clone()) };
-    let opening = Opening { unseen: Offset(3)..Offset(20), goal_sum: 8 };
+    let opening = QueueOpening { unseen: Offset(3)..Offset(20), goal_sum: 8 };
     let open =
         QueueCommand::Open { queue, starts: vec![(log(), opening)], replaces: true, time, filter: None };
     let group = |change| Command::Meta(MetaCommand::ChangeShareGroup { name: "mail".to_owned(), change });

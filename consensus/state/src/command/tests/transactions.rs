@@ -11,7 +11,7 @@ use crate::cluster::BalanceChange;
 use crate::logs::tests::idempotency::{BOB, key};
 use crate::splits::{Split, SplitPlan};
 use crate::test_transactions::{TIME, permit, run};
-use crate::transactions::{EndRule, Joined};
+use crate::transactions::{EndRule, TransactionScope};
 
 pub(super) fn golden() -> Vec<Golden> {
     let permit = Box::new(Permit { follows_abort: true, confirmed_at: RaftIndex(40), ..permit(7, 10) });
@@ -152,8 +152,10 @@ fn golden_of_coordinators() -> Vec<Golden> {
     let producer = run(7, 3);
     let spare = Some(ProducerId(99));
     let time = TIME;
-    let joined =
-        Joined { logs: [(log(), GroupId(2))].into(), consumers: [("billing".to_owned(), GroupId(3))].into() };
+    let joined = TransactionScope {
+        logs: [(log(), GroupId(2))].into(),
+        consumers: [("billing".to_owned(), GroupId(3))].into(),
+    };
     let owner = Some(Principal::User("bob".to_owned()));
     let init =
         TransactionCommand::Init { id: id(), owner, named: Some(producer), timeout_ms: 60_000, spare, time };

@@ -1,8 +1,8 @@
 //! Frames that are written before their entries are committed: which ones, and that they change no result.
 
 use proptest::prelude::*;
-use tidelog_consensus::core::WriteAhead;
-use tidelog_consensus::raft_log::{GroupWrite, WrittenAhead};
+use tidelog_consensus::core::WriteAheadRequest;
+use tidelog_consensus::raft_log::{GroupWrite, UnsyncedFrames};
 use tidelog_engine::replica::PRODUCERS_MAX;
 use tidelog_engine::segment::file_name;
 use tidelog_testkit::sized;
@@ -41,8 +41,8 @@ fn twins() -> [World; 2] {
 fn write_ahead(world: &mut World, commands: &[Command]) -> Vec<usize> {
     let task = world.task_of(DATA_GROUP, commands.to_vec());
     let entries: Vec<_> = task.entries.into_iter().map(|committed| committed.entry).collect();
-    let request = WriteAhead { group: DATA_GROUP, logs: vec![log(1)], unapplied: entries.clone() };
-    let mut written = WrittenAhead::default();
+    let request = WriteAheadRequest { group: DATA_GROUP, logs: vec![log(1)], unapplied: entries.clone() };
+    let mut written = UnsyncedFrames::default();
     world.machines.write_ahead(&request, &mut written).unwrap();
     let mut writes = [GroupWrite { entries, ..GroupWrite::new(DATA_GROUP) }];
     written.refer(&world.machines.engine, &mut writes).unwrap();

@@ -370,7 +370,7 @@ fn a_node_that_lost_its_directory_gets_new_replicas_and_the_old_ones_never_come_
     assert_eq!(catalogue.apply(joined(2)), Outcome::NodeRegistered);
     let new = catalogue.replica_on(GroupId(2), NodeId(1), Incarnation(2)).unwrap();
     assert!(new > old);
-    assert_eq!(catalogue.group(GroupId(2)).unwrap().replicas[&old].want, Want::Gone);
+    assert_eq!(catalogue.group(GroupId(2)).unwrap().replicas[&old].want, WantedRole::Gone);
 
     let again = catalogue.clone();
     assert_eq!(catalogue.apply(joined(2)), Outcome::NodeRegistered);
@@ -393,7 +393,7 @@ fn a_drained_node_is_forgotten_when_it_is_empty() {
     assert_eq!(catalogue.apply(forget()), refused(Refusal::NodeNotEmpty { node: id, replicas: 5 }));
     assert_eq!(catalogue.apply(MetaCommand::DrainNode { node: id }), Outcome::Noted);
 
-    let place = MetaCommand::PlaceReplica { group: GroupId(1), node: id, want: Want::Voter };
+    let place = MetaCommand::PlaceReplica { group: GroupId(1), node: id, want: WantedRole::Voter };
     assert_eq!(catalogue.apply(place), refused(Refusal::NodeState { node: id, state: NodeState::Draining }));
     for group in catalogue.groups().map(|(group, _)| group).collect::<Vec<_>>() {
         let (replica, _) = catalogue.group(group).unwrap().on(id).unwrap();
@@ -442,7 +442,7 @@ fn groups_and_replicas_are_made_once() {
     assert_eq!(catalogue, once);
 
     let group = GroupId(5);
-    let place = MetaCommand::PlaceReplica { group, node: NodeId(1), want: Want::Voter };
+    let place = MetaCommand::PlaceReplica { group, node: NodeId(1), want: WantedRole::Voter };
     let Outcome::ReplicaPlaced { replica } = catalogue.apply(place.clone()) else { panic!("refused") };
     assert_eq!(catalogue.apply(place), Outcome::ReplicaPlaced { replica });
 
@@ -501,7 +501,7 @@ fn the_last_voter_stays() {
     let refused = || Outcome::Refused(Refusal::LastVoter { group, replica });
     assert_eq!(catalogue.apply(MetaCommand::RetireReplica { group, replica }), refused());
     assert_eq!(catalogue.apply(MetaCommand::ReplaceReplica { group, lost: replica }), refused());
-    let demote = MetaCommand::PlaceReplica { group, node: NodeId(0), want: Want::Learner };
+    let demote = MetaCommand::PlaceReplica { group, node: NodeId(0), want: WantedRole::Learner };
     assert_eq!(catalogue.apply(demote), refused());
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
-use tidelog_consensus::core::{ApplyTask, Committed, Token};
+use tidelog_consensus::core::{ApplyTask, CommittedEntry, Token};
 use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId};
@@ -21,7 +21,7 @@ use crate::checkpoint::genesis_checkpoint;
 use crate::cluster::NodeRecord;
 use crate::command::{self, Command, MetaCommand};
 use crate::logs::OpenLog;
-use crate::machine::{Applied, Machines};
+use crate::machine::{ApplyResult, Machines};
 use crate::outcome::Outcome;
 use crate::versions::APPLY_VERSION;
 
@@ -33,7 +33,7 @@ pub(crate) struct World {
     pub(crate) machines: Machines,
     pub(crate) term: u64,
     /// Committed entries of the data group, from index 2.
-    raft_log: Vec<Committed>,
+    raft_log: Vec<CommittedEntry>,
     /// The last outcome of each entry.
     pub(super) outcomes: BTreeMap<RaftIndex, Outcome>,
 }
@@ -96,7 +96,7 @@ impl World {
     }
 
     /// Adds entries to the raft log and applies them. That may stop.
-    pub(crate) fn try_task(&mut self, task: ApplyTask) -> Applied {
+    pub(crate) fn try_task(&mut self, task: ApplyTask) -> ApplyResult {
         self.raft_log.extend(task.entries.iter().cloned());
         self.machines.apply(task)
     }
@@ -167,7 +167,7 @@ impl World {
         self.machines = Machines::open(engine(&self.disk), &GROUPS).unwrap();
         let from = self.machines.applied(DATA_GROUP).unwrap().index;
         let rest = self.raft_log.iter().filter(|committed| committed.index > from).cloned();
-        let entries = rest.map(|entry| Committed { token: Some(Token(entry.index.get())), ..entry });
+        let entries = rest.map(|entry| CommittedEntry { token: Some(Token(entry.index.get())), ..entry });
         let applied = self.machines.apply(ApplyTask { group: DATA_GROUP, entries: entries.collect() });
         assert!(applied.stopped.is_none(), "{:?}", applied.stopped);
         for (token, outcome) in applied.outcomes {
@@ -196,14 +196,14 @@ pub(crate) fn engine(disk: &SimDisk) -> Arc<Engine> {
     Engine::open(disk.storage(), Path::new("/data"), options).unwrap()
 }
 
-pub(crate) fn committed(index: RaftIndex, term: Term, command: Command) -> Committed {
+pub(crate) fn committed(index: RaftIndex, term: Term, command: Command) -> CommittedEntry {
     let (context, data) = command::encode(command);
     let mut entry = Entry::default();
     entry.set_index(index.get());
     entry.set_term(term.get());
     entry.set_context(context.into());
     entry.set_data(data);
-    Committed { index, term, token: None, members: None, entry }
+    CommittedEntry { index, term, token: None, members: None, entry }
 }
 
 pub(crate) fn log(generation: u64) -> LogId {

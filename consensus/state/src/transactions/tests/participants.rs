@@ -1,7 +1,7 @@
 //! A group as a participant of transactions: permits, control batches, staged offsets, crashes and full disks.
 
 use tidelog_consensus::core::ApplyTask;
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence};
 use tidelog_wire::batch::{Batch, BatchLimits};
 use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
 use tidelog_wire::records::ControlRecord;
@@ -236,7 +236,7 @@ fn a_finish_that_a_full_disk_interrupts_ends_like_any_other() {
     for (full, crash) in (1..=3).flat_map(|full| crashes.map(|crash| (full, crash))) {
         let (mut world, _) = before_finish();
         let fault = Fault::next(Operation::Write, Failure::NoSpace).on_path(&format!("logs/{full}/"));
-        world.disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        world.disk.inject(Fault { lasting: Recurrence::Always, ..fault });
 
         let applied = world.try_task(world.next_task(finish(&open, Commit)));
         assert!(applied.stopped.is_some_and(|error| error.is_transient()), "log {full}");

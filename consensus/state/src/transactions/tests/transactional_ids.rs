@@ -15,7 +15,7 @@ use crate::machine::table_sizes::{COORDINATOR_BYTES_MAX, TableSizes};
 use crate::machine::tests::world::{DATA_GROUP, World, log};
 use crate::outcome::Outcome;
 use crate::test_transactions::{ELSEWHERE, TIME, append, finish, permit, run};
-use crate::transactions::command::{EndRule, Joined, Permit, TransactionCommand};
+use crate::transactions::command::{EndRule, Permit, TransactionCommand, TransactionScope};
 use crate::transactions::coordinator::Phase;
 use crate::transactions::refusal::TransactionRefusal::{self, Ending, Fenced, Held, OtherEnd, OtherOpen};
 
@@ -48,7 +48,7 @@ fn end(producer: ProducerEpoch, end: TransactionEnd, rule: EndRule) -> Command {
 }
 
 fn join(producer: ProducerEpoch, group: GroupId) -> Command {
-    let joined = Joined { logs: [(log(1), group)].into(), ..Joined::default() };
+    let joined = TransactionScope { logs: [(log(1), group)].into(), ..TransactionScope::default() };
     Command::Transactions(TransactionCommand::Join { id: ID.to_owned(), producer, joined, time: TIME })
 }
 
@@ -214,7 +214,10 @@ fn a_new_id_is_refused_while_the_ids_of_other_principals_are_in_use() {
 fn a_transaction_does_not_follow_a_consumer_group_to_another_raft_group() {
     let (mut world, _) = World::with_open(DATA_GROUP);
     let [_, moved] = [ELSEWHERE, DATA_GROUP].map(|group| {
-        let joined = Joined { consumers: [("audit".to_owned(), group)].into(), ..Joined::default() };
+        let joined = TransactionScope {
+            consumers: [("audit".to_owned(), group)].into(),
+            ..TransactionScope::default()
+        };
         world.transact(TransactionCommand::Join {
             id: ID.to_owned(),
             producer: run(7, 0),
@@ -281,8 +284,10 @@ fn a_user_evicts_only_its_own_ids_and_those_that_a_larger_one_has_not_used_for_a
 #[test]
 fn the_open_transactions_of_a_user_get_three_quarters_of_what_the_others_leave() {
     let mut world = World::with_logs(1);
-    let joined =
-        Joined { logs: (0..4_000).map(|number| (log(number), ELSEWHERE)).collect(), ..Joined::default() };
+    let joined = TransactionScope {
+        logs: (0..4_000).map(|number| (log(number), ELSEWHERE)).collect(),
+        ..TransactionScope::default()
+    };
     let mut open = |user: Option<&str>, number: i64| {
         let id = format!("{user:?}-{number}");
         world.apply(init_as(user, &id, None, number));
@@ -323,8 +328,10 @@ fn format_2_data_machine_bytes_never_change() {
     world.apply(init_as(Some("bob"), "idle", None, 3));
     world.apply(init("open", None, 4));
 
-    let joined =
-        Joined { logs: [(log(2), ELSEWHERE)].into(), consumers: [("audit".to_owned(), ELSEWHERE)].into() };
+    let joined = TransactionScope {
+        logs: [(log(2), ELSEWHERE)].into(),
+        consumers: [("audit".to_owned(), ELSEWHERE)].into(),
+    };
     world.transact(TransactionCommand::Join {
         id: "open".to_owned(),
         producer: run(4, 0),

@@ -1,8 +1,13 @@
-//! Tells the directory of an archive from the empty mount point that remains without its volume.
+//! Detects that the volume of an archive is not mounted.
 //!
-//! A node stores the marker of its cluster in the folder `clusters` before it uploads, and nothing removes that folder.
-//! A node that has seen the folder notes the path in its data directory. From then on, that path without the folder
-//! is not the archive. Another path is a new archive. A new node learns from its cluster that others have seen the folder.
+//! Without its volume, a mount point is an empty directory. A node must not take that directory for an empty
+//! archive, and upload to it.
+//!
+//! A node stores the marker of its cluster (a small file) in the folder `clusters` before it uploads, and
+//! nothing removes that folder. A node that has seen the folder notes the path of the archive in its data
+//! directory. If the same path later lacks the folder, the node does not accept it as the archive. A
+//! different path counts as a new archive. A new node learns from its cluster that other nodes have seen the
+//! folder.
 
 use std::io;
 use std::path::{Path, PathBuf};

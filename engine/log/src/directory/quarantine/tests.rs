@@ -20,7 +20,7 @@ fn quarantine(bytes_max: u64) -> Quarantine {
     Quarantine::new(Path::new(DATA), Limits { bytes_max, is_permanent: false })
 }
 
-fn cut_tail(disk: &SimDisk, to: &Quarantine, now: i64) -> Quarantined {
+fn cut_tail(disk: &SimDisk, to: &Quarantine, now: i64) -> NewPiece {
     let path = Path::new(SEGMENT);
     to.quarantine_range(disk, path, Position(6), Position(1 << 40), "checksum differs", TimestampMs(now))
         .unwrap()
@@ -111,7 +111,7 @@ fn too_many_bytes_evict_the_oldest_and_say_so() {
     assert_eq!((&first.evicted, &second.evicted), (&vec![], &vec![]));
 
     let third = cut_tail(&disk, &quarantine(40), 3);
-    let gone = Evicted { path: first.path.clone(), bytes: 16 };
+    let gone = EvictedPiece { path: first.path.clone(), bytes: 16 };
     assert_eq!(third.evicted, [gone]);
     let left = disk.files();
     assert!(!left.contains(&first.path) && !left.contains(&note_of(&first.path)));
@@ -134,7 +134,7 @@ fn a_directory_is_evicted_whole() {
     let first = quarantine(20).quarantine_file(&disk, Path::new("/data/logs/7"), "unknown", TimestampMs(1));
     let second = quarantine(20).quarantine_file(&disk, Path::new("/data/logs"), "unknown", TimestampMs(2));
     let first = first.unwrap().path;
-    assert_eq!(second.unwrap().evicted, [Evicted { path: first.clone(), bytes: 22 }]);
+    assert_eq!(second.unwrap().evicted, [EvictedPiece { path: first.clone(), bytes: 22 }]);
     assert!(!disk.files().iter().any(|file| file.starts_with(&first)));
 }
 
@@ -217,7 +217,7 @@ fn a_failed_eviction_does_not_fail_the_new_piece() {
 fn a_start_keeps_all_its_pieces_and_the_next_one_enforces_the_limit() {
     let disk = disk();
     let start = quarantine(20);
-    let own: Vec<Quarantined> = (1..=3).map(|now| cut_tail(&disk, &start, now)).collect();
+    let own: Vec<NewPiece> = (1..=3).map(|now| cut_tail(&disk, &start, now)).collect();
     assert!(own.iter().all(|quarantined| quarantined.evicted.is_empty()));
     assert!(own.iter().all(|quarantined| text(&disk, &quarantined.path) == "then a torn tail"));
     let next = cut_tail(&disk, &quarantine(20), 4);

@@ -1,4 +1,8 @@
-//! The file that binds a data directory and a raft volume to each other. Both have a copy.
+//! The binding: the file that ties a data directory and a raft volume (a separate disk for the raft log) to
+//! each other.
+//!
+//! A node must not run with the raft log of another data directory. So both directories have a copy of this
+//! file, and each opening compares the copies.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Why a data directory and a raft volume do not belong together.
+//! Errors that say why a data directory and a raft volume (a separate disk for the raft log) do not belong
+//! together.
 
 use std::io;
 use std::path::{Path, PathBuf};

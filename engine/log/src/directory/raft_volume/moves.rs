@@ -1,12 +1,16 @@
-//! Moves the raft log of a stopped node to a volume and back, and gives up a lost volume.
+//! Moves the raft log of a stopped node to a volume (a separate disk) and back, and gives up a lost volume.
 //!
+//! A move between two disks is not atomic. But after a crash at any point, the data directory must name one
+//! complete raft log. So a move has these steps:
 //! 1. The raft log is copied and synced. The original still counts.
-//! 2. The binding goes to `DATA/raft.moving`.
-//! 3. One rename in the data directory decides: it takes the directory `DATA/raft` away, or puts it there.
-//! 4. An original in the data directory is removed. One on a volume goes to quarantine, because the
-//!    data directory may be a copy of the one that uses this volume.
+//! 2. The binding, a small file that names the volume, is written to `DATA/raft.moving`.
+//! 3. One rename in the data directory commits the move: it takes the directory `DATA/raft` away, or puts it
+//!    there.
+//! 4. An original in the data directory is removed. An original on a volume is kept in the quarantine
+//!    directory of that volume. This data directory might be a mere copy, and the real data directory would
+//!    still need that raft log.
 //!
-//! So after a crash the data directory names one complete raft log, and each function can be repeated.
+//! Each function can be repeated after a crash.
 
 use std::path::Path;
 
@@ -21,7 +25,7 @@ use crate::directory::error::OpenError;
 use crate::directory::identity::Identity;
 use crate::directory::lock;
 use crate::storage::io_errors::is_full;
-use crate::storage::moving::{Unreadable, copy_to, kind_of};
+use crate::storage::moving::{UnreadablePolicy, copy_to, kind_of};
 use crate::storage::{DirectoryLock, EntryKind, Storage};
 
 /// Moves the raft log from `data_dir` to the empty directory `dir`, which becomes its volume. A lost
@@ -92,7 +96,8 @@ pub fn back(storage: &dyn Storage, data_dir: &Path, now: TimestampMs) -> Result<
         remove(storage, data_dir, LOG)?;
     }
 
-    // The owner goes first. Beside it, another data directory would take the raft log for lost.
+    // The file `owner` is removed first. If it stayed without the raft log, a copy of this data directory
+    // would accept the volume, and take the raft log for lost.
     [OWNER, COPY, "reserve"].into_iter().try_for_each(|name| remove(storage, &dir, name))?;
     if !has_log {
         return Ok(());
@@ -157,6 +162,6 @@ fn copy_log(storage: &dyn Storage, from: &Path, to: &Path) -> Result<(), OpenErr
     remove(storage, to, COPY)?;
     let log = from.join(LOG);
     let copy = to.join(COPY);
-    copy_to(storage, &log, &copy, Unreadable::Refuse).map_err(failed(&copy, "copy the raft log"))?;
+    copy_to(storage, &log, &copy, UnreadablePolicy::Refuse).map_err(failed(&copy, "copy the raft log"))?;
     sync(storage, to)
 }

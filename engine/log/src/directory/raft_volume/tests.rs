@@ -5,7 +5,7 @@ use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
 use super::*;
 use crate::data_directory::NewIdentity;
 use crate::replica::engine::Engine;
-use crate::storage::moving::{Unreadable, copy_to};
+use crate::storage::moving::{UnreadablePolicy, copy_to};
 use crate::storage::sim_disk::{Crash, SimDisk};
 use crate::storage::{Position, create_dir_durably, read_whole, replace_file};
 
@@ -238,14 +238,14 @@ fn an_opening_uses_the_reserve_of_a_full_disk_or_volume() {
 fn a_move_back_of_a_copied_data_directory_keeps_the_raft_log_of_the_original() {
     let disk = used(Some(volume()));
     let copy = Path::new("/copy");
-    copy_to(&disk, data(), copy, Unreadable::Refuse).unwrap();
+    copy_to(&disk, data(), copy, UnreadablePolicy::Refuse).unwrap();
     moves::back(&disk, copy, NOW).unwrap();
     refuses(&disk, "E0231", || open(&disk, data()));
 
     // The steps of docs/errors/E0231.md.
     let piece = copies(&disk).into_iter().find(|path| is_kept(path, volume())).unwrap();
     disk.rename(&piece, &volume().join(LOG)).unwrap();
-    copy_to(&disk, &data().join(LOG), &volume().join(OWNER), Unreadable::Refuse).unwrap();
+    copy_to(&disk, &data().join(LOG), &volume().join(OWNER), UnreadablePolicy::Refuse).unwrap();
     complete_log(&disk);
 }
 
@@ -253,7 +253,7 @@ fn a_move_back_of_a_copied_data_directory_keeps_the_raft_log_of_the_original() {
 fn the_copy_of_an_interrupted_move_is_kept_if_the_volume_or_its_raft_log_is_lost() {
     for lost in [volume().to_path_buf(), volume().join(LOG)] {
         let disk = used(Some(volume()));
-        copy_to(&disk, &volume().join(LOG), &data().join(COPY), Unreadable::Refuse).unwrap();
+        copy_to(&disk, &volume().join(LOG), &data().join(COPY), UnreadablePolicy::Refuse).unwrap();
         rename(&disk, data(), LOG, MOVING).unwrap();
         remove_if_there(&disk, &lost).unwrap();
         if lost == volume() {

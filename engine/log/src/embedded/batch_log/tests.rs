@@ -3,12 +3,12 @@ use std::path::Path;
 
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{ClusterId, Generation, Incarnation, LogId, NodeId, Partition};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use super::*;
 use crate::data_directory::{NewIdentity, Options, format};
 use crate::embedded::group_commit::Outcome;
-use crate::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk, Written};
+use crate::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence, SimDisk, WrittenPart};
 use crate::storage::{File, Position};
 
 const LOG: LogId = LogId { generation: Generation(7), partition: Partition(3) };
@@ -21,7 +21,7 @@ type Answer = Option<Result<Option<Offset>, String>>;
 
 fn batch(number: u8) -> Batch {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(builder.push(NOW, None, Some(&[number; 300]), &[]), Ok(Pushed::Taken));
+    assert_eq!(builder.push(NOW, None, Some(&[number; 300]), &[]), Ok(PushOutcome::Taken));
     builder.build(None).unwrap()
 }
 
@@ -91,7 +91,7 @@ fn a_batch_that_finds_the_disk_full_fails_alone_in_its_group() {
 #[test]
 fn a_group_in_which_a_write_failed_promises_nothing_that_may_be_gone() {
     let second = Fault::next(Operation::Write, Failure::Io).on_path("00000000000000000001.seg");
-    let (disk, log, answers) = outcomes_of_a_group(Fault { lasting: Lasting::Always, ..second });
+    let (disk, log, answers) = outcomes_of_a_group(Fault { lasting: Recurrence::Always, ..second });
     let kept: Vec<u8> = (1..)
         .zip(&answers)
         .filter_map(|(number, answer)| matches!(answer, Some(Ok(Some(_)))).then_some(number))
@@ -121,7 +121,7 @@ fn after_a_failed_write_no_thread_of_the_group_hears_that_nothing_was_written() 
     let batches = [1, 2, 3].map(batch);
     let mut group = queue.group_of(&batches.each_ref().map(|batch| Some((batch, NOW))));
     let write = Fault::next(Operation::Write, Failure::Io).on_path(".seg");
-    disk.inject(Fault { written: Written::All, ..write });
+    disk.inject(Fault { written: WrittenPart::All, ..write });
     log.commit(&mut group);
 
     for pending in &group.pending {

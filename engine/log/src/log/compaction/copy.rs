@@ -1,4 +1,9 @@
-//! A sealed segment on its way to a merge on another replica: its header and frames with all their damage, and then a trailer.
+//! The form in which a replica sends a sealed (complete) segment to another replica, for a merge. A merge
+//! repairs a compacted segment by combining the intact parts of two files (`super::merging`).
+//!
+//! The receiver wants every intact frame (stored batch), even of a damaged file. It must also know how far
+//! the sender had compacted the log. So the copy has the header and the frames with all their damage, and
+//! then this trailer:
 //!
 //! | at | size | field  | meaning                                                               |
 //! |---:|-----:|--------|-----------------------------------------------------------------------|
@@ -6,7 +11,8 @@
 //! |  8 |    8 | `end`  | offset after the last record of the segment                           |
 //! | 16 |    4 | crc32c | of bytes 0..16                                                        |
 //!
-//! Little-endian. The receiver keeps both in a temporary file of its log. After a crash, recovery removes that.
+//! The numbers are little-endian. The receiver keeps the copy and the trailer in a temporary file of its log.
+//! After a crash, recovery removes that file.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,7 +27,7 @@ use super::frames::Frames;
 use super::output::create_anew;
 use crate::locks::Arc;
 use crate::log::error::LogError;
-use crate::log::shared::LogShared;
+use crate::log::shared::SharedLog;
 use crate::segment;
 use crate::segment::header::SegmentHeader;
 use crate::storage::open_files::OpenSegment;
@@ -41,7 +47,7 @@ pub struct ServedCopy {
 
 impl ServedCopy {
     /// Opens the sealed segment that contains `at`. `None` if there is none.
-    pub(crate) fn open(shared: &LogShared, at: Offset) -> Result<Option<Self>, CompactionError> {
+    pub(crate) fn open(shared: &SharedLog, at: Offset) -> Result<Option<Self>, CompactionError> {
         let keys = shared.compacted().keys;
         let Some(Frames { segment, source, .. }) = Frames::begin(shared, at)? else { return Ok(None) };
         let (end, Position(file_bytes)) = segment.end();
@@ -95,7 +101,7 @@ pub struct FetchedCopy {
 
 impl FetchedCopy {
     /// Creates an empty file with the temporary name of this offset.
-    pub(super) fn create(shared: &LogShared, name: Offset) -> Result<Self, LogError> {
+    pub(super) fn create(shared: &SharedLog, name: Offset) -> Result<Self, LogError> {
         let storage = Arc::clone(&shared.core.storage);
         let path = shared.path.join(segment::temporary_name(name));
         match shared.create_dir().and_then(|()| create_anew(storage.as_ref(), &path)) {

@@ -1,4 +1,7 @@
-//! Reads the frames of one sealed segment, a part at a time, and verifies each.
+//! Reads and verifies the frames (stored batches) of one sealed (complete) segment for compaction.
+//!
+//! A segment is large, and the caller must be able to pause a compaction. So each call reads only a part of
+//! the segment. A damaged frame stops the compaction with an error.
 
 use std::ops::{ControlFlow, Range};
 
@@ -10,10 +13,10 @@ use crate::locks::Arc;
 use crate::log::error::ReadError;
 use crate::log::reading::locate::read_failed;
 use crate::log::segments::Segment;
-use crate::log::shared::LogShared;
+use crate::log::shared::SharedLog;
 use crate::segment;
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
-use crate::segment::walk::{Depth, Expected, Step, Walk, Walked};
+use crate::segment::walk::{Continuation, Depth, Step, VerifiedFrame, Walk};
 use crate::storage::Position;
 use crate::storage::open_files::OpenSegment;
 
@@ -26,12 +29,12 @@ pub(super) struct Frames {
     pub(super) source: Arc<OpenSegment>,
     pub(super) header: SegmentHeader,
     pub(super) left: Range<Position>,
-    expected: Expected,
+    expected: Continuation,
 }
 
 impl Frames {
     /// Begins with the segment that contains `at`. `None` if a checkpoint does not have it as a sealed one.
-    pub(super) fn begin(shared: &LogShared, at: Offset) -> Result<Option<Self>, CompactionError> {
+    pub(super) fn begin(shared: &SharedLog, at: Offset) -> Result<Option<Self>, CompactionError> {
         let (segment, end) = {
             let mut view = shared.view();
             shared.not_ended(&view)?;
@@ -50,7 +53,7 @@ impl Frames {
             return Err(ReadError::Damaged { log: shared.id, range: segment.base..end }.into());
         };
         let left = FIRST_FRAME..segment.facts().end_position;
-        let expected = Expected { offset: header.base, chain: header.chain_start };
+        let expected = Continuation { offset: header.base, chain: header.chain_start };
         Ok(Some(Self { segment, end, source, header, left, expected }))
     }
 
@@ -58,9 +61,9 @@ impl Frames {
     /// after the last one. If `take` breaks, it gets the same frame in the next call.
     pub(super) fn read(
         &mut self,
-        shared: &LogShared,
+        shared: &SharedLog,
         bytes_max: u64,
-        mut take: impl FnMut(&Walked, Bytes) -> Result<ControlFlow<()>, CompactionError>,
+        mut take: impl FnMut(&VerifiedFrame, Bytes) -> Result<ControlFlow<()>, CompactionError>,
     ) -> Result<u64, CompactionError> {
         let source = Arc::clone(&self.source);
         let from = self.left.start;
@@ -80,7 +83,7 @@ impl Frames {
                 break;
             }
             self.left.start = walked.end();
-            self.expected = Expected { offset: walked.ends(), chain: walked.header.chain };
+            self.expected = Continuation { offset: walked.ends(), chain: walked.header.chain };
         }
 
         if bytes == 0 && self.expected.offset != self.end {

@@ -1,4 +1,7 @@
-//! The last offset of each key, for a limited number of keys.
+//! The last offset of each key, by which compaction recognizes the records that a later record replaces.
+//!
+//! A log may have more keys than fit into memory. So the table has only a hash of each key, and takes a
+//! limited number of keys. When it is full, the run compacts with the keys so far, and a later run continues.
 
 use std::hash::{BuildHasherDefault, DefaultHasher};
 

@@ -1,23 +1,33 @@
-//! Repairs damaged segments with the frames of a replica that has compacted the log further.
+//! Repairs damaged segments with the frames (stored batches) of a replica that has compacted the log further.
 //!
-//! The usual repair copies all segments as one other replica has them. That fails if this replica is damaged too, and
-//! no other one has the same files. A [`Merge`] needs only each frame to be intact on one of the two, and the
-//! header of the other file:
+//! The usual repair copies all segments from one other replica. That fails if the other replica is damaged
+//! too, and no further replica has the same files. A [`Merge`] combines two damaged files instead. It only
+//! needs the header of the other file, and each frame intact on one of the two replicas:
 //! 1. It selects the next damaged segment, the oldest first.
 //! 2. The caller fetches the other replica's file of that segment, with its damage (`copy`).
-//! 3. It writes a new file. At each offset it takes the other frame if that is intact and safe, and else its own.
-//! 4. The new file replaces the segment with one rename, as in a compaction. Each file is safe without the later ones,
-//!    so a crash needs no further rule.
+//! 3. It writes a new file. At each offset it takes the other replica's frame if that is intact and safe, and
+//!    else its own frame.
+//! 4. The new file replaces the segment with one rename, as in a compaction. Each new file is safe without
+//!    the later files, so a crash needs no further rule.
 //!
-//! | danger of another frame | rule |
+//! The two replicas may have removed different records, so an intact frame is not always safe. For example,
+//! offset 5 sets a key, and the tombstone (a record without a value) at offset 9 deletes the key. The other
+//! replica has removed both records. If this replica kept its own offset 5 but dropped offset 9 as the other
+//! replica did, the deleted key would return.
+//!
+//! The rules below prevent such mistakes. Compaction works towards a goal with two offsets: below the first,
+//! each key has only its last record, and below the second, no tombstone is left.
+//!
+//! | danger of the other replica's frame | rule |
 //! |---|---|
-//! | it has a record that no later run removes, or whose tombstone is gone here | the other replica has compacted the keys at least as far as this one, and as the goal for tombstones |
-//! | it lacks a tombstone, and an older frame here has the deleted value | all older frames are compacted beyond that tombstone. A replica that is not that far takes the older segments, too |
-//! | it has a tombstone that this replica has removed | the merge removes it again |
-//! | it is of another history, or its file ends too early | no intact frame here has another chain, or lies behind the end |
+//! | The frame has an old record that this replica has already removed, or whose tombstone is gone. No later compaction would remove that record. | The other replica must have compacted the keys at least as far as this replica, and at least up to the goal for tombstones. Otherwise only its frames above both offsets are used. |
+//! | The frame has lost a tombstone, while an older frame on this replica still has the deleted value. | All older frames must be compacted beyond that tombstone. If they are not, this replica fetches the older segments too. |
+//! | The frame has a tombstone that this replica has removed. | The merge removes the tombstone again. |
+//! | The frame is from another history of the log, or the other file ends too early. | The merge does not use the other file if an intact frame of this replica has another chain (the running hash of the log's history), or lies after the end of that file. |
 //!
-//! So [`Compacted`] stays true, and the next runs end with the same files as on all other replicas. Transactions need no
-//! rule: each abort marker stays, and a batch counts as committed without its commit marker.
+//! So the [`CompactionProgress`] stays true, and the next runs end with the same files as on all other
+//! replicas. Transactions need no rule: the control batch of each abort stays, and a batch that no abort
+//! covers counts as committed.
 //!
 //! Not here: when to merge, and with which replica (`node`).
 
@@ -31,16 +41,16 @@ use super::copy::FetchedCopy;
 use super::keys::Keys;
 use super::outcomes::Role;
 use super::output::Output;
-use super::replacing::{Old, Replaced};
+use super::replacing::{OldSegment, ReplaceOutcome};
 use super::rewriting::Rules;
-use super::{Compacted, CompactionError, CompactionGoal};
+use super::{CompactionError, CompactionGoal, CompactionProgress};
 use crate::log::error::ReadError;
 use crate::log::reading::reader::LogReader;
-use crate::log::shared::LogShared;
+use crate::log::shared::SharedLog;
 use crate::segment;
 use crate::segment::frame::APPENDED;
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
-use crate::segment::walk::{Depth, Expected, Walk, Walked, verify_batch};
+use crate::segment::walk::{Continuation, Depth, VerifiedFrame, Walk, verify_batch};
 use crate::storage::{File, Position};
 
 /// One pass over the damaged segments of a log. No [`Compaction`](super::Compaction) of the log may run meanwhile.
@@ -49,7 +59,8 @@ pub struct Merge {
     reader: LogReader,
     /// The segments below this offset are done.
     next: Offset,
-    /// They have no record whose key has a later one below this offset.
+    /// The finished segments are compacted up to this offset: none of their records is replaced by a later
+    /// record below it.
     compacted_to: Offset,
 }
 
@@ -58,7 +69,7 @@ pub struct Merge {
 pub struct MergedSegment {
     offsets: Range<Offset>,
     compacted_to: Offset,
-    old: Option<Old>,
+    old: Option<OldSegment>,
     output: Output,
 }
 
@@ -166,7 +177,7 @@ impl Merge {
             Rules { reader: &self.reader, keys: &keys, tombstones: self.reader.compacted().tombstones };
         output.change()?;
 
-        let mut at = Expected { offset: header.base, chain: header.chain_start };
+        let mut at = Continuation { offset: header.base, chain: header.chain_start };
         while at.offset < offsets.end {
             let Some((walked, batch)) = sources.frame(at).map_err(failed)? else { return Ok(None) };
             if walked.is_gap() {
@@ -177,7 +188,7 @@ impl Merge {
                 output.frame(walked.header, &batch)?;
             }
 
-            at = Expected { offset: walked.ends(), chain: walked.header.chain };
+            at = Continuation { offset: walked.ends(), chain: walked.header.chain };
             if let Some(own) = &mut sources.own
                 && own.contradicts(at, offsets.end).map_err(failed)?
             {
@@ -211,7 +222,7 @@ impl Merge {
         let shared = &self.reader.shared;
         let offsets = merged.offsets.clone();
         if shared.replace_segment(offsets.clone(), merged.old.as_ref(), merged.output.path())?
-            != Replaced::Yes
+            != ReplaceOutcome::Yes
         {
             return Ok(None);
         }
@@ -224,7 +235,7 @@ impl Merge {
 }
 
 /// The segment `base` and its file. `None` if the file is lost.
-fn open_own(shared: &LogShared, base: Offset) -> Result<Option<Old>, ReadError> {
+fn open_own(shared: &SharedLog, base: Offset) -> Result<Option<OldSegment>, ReadError> {
     let segment = shared.view().segment_for(base).filter(|segment| segment.base == base);
     let Some(segment) = segment else { return Ok(None) };
     shared.inspect(&segment)?;
@@ -236,12 +247,12 @@ fn open_own(shared: &LogShared, base: Offset) -> Result<Option<Old>, ReadError> 
 }
 
 /// The header of an own file. `None` if it is damaged, or that of another segment.
-fn header_of(shared: &LogShared, (segment, open): &Old) -> io::Result<Option<SegmentHeader>> {
+fn header_of(shared: &SharedLog, (segment, open): &OldSegment) -> io::Result<Option<SegmentHeader>> {
     let header = segment::read_header(open.file.as_ref())?;
     Ok(header.filter(|header| shared.is_header_of(segment, header)))
 }
 
-/// The first two rules of the table above.
+/// Decides whether a frame of the other file is safe, by the first two rules in the module documentation.
 struct Choice {
     /// No replica has removed a tombstone at or above this offset.
     tombstones: Offset,
@@ -256,7 +267,13 @@ struct Choice {
 }
 
 impl Choice {
-    fn new(goal: CompactionGoal, own: Compacted, other: Offset, is_same: bool, compacted_to: Offset) -> Self {
+    fn new(
+        goal: CompactionGoal,
+        own: CompactionProgress,
+        other: Offset,
+        is_same: bool,
+        compacted_to: Offset,
+    ) -> Self {
         let needed = own.keys.max(goal.tombstones);
         let usable_from = if other >= needed { Offset::ZERO } else { needed };
         let both = own.keys.max(other);
@@ -265,7 +282,7 @@ impl Choice {
     }
 
     /// Whether a frame of the other file is safe from offset `at` on.
-    fn allows(&self, at: Offset, frame: &Walked) -> bool {
+    fn allows(&self, at: Offset, frame: &VerifiedFrame) -> bool {
         let has_tombstones = frame.header.kind == APPENDED || at >= self.tombstones;
         let needs_none = frame.ends().min(self.tombstones) <= self.compacted_to;
         self.is_same || at >= self.usable_from && (has_tombstones || needs_none)
@@ -283,7 +300,7 @@ struct Sources<'a> {
 
 impl Sources<'_> {
     /// The frame that continues the new file, and its batch. `None` if neither file has a usable one.
-    fn frame(&mut self, at: Expected) -> io::Result<Option<(Walked, Bytes)>> {
+    fn frame(&mut self, at: Continuation) -> io::Result<Option<(VerifiedFrame, Bytes)>> {
         let other = self.other.frame(at)?;
         let offered = other.as_ref().map(|(frame, _)| frame.header);
         let other = other.filter(|(frame, _)| self.choice.allows(at.offset, frame));
@@ -302,17 +319,17 @@ impl Sources<'_> {
 /// The intact frames of one file.
 struct Source<'a> {
     walk: Walk<'a>,
-    current: Option<Walked>,
+    current: Option<VerifiedFrame>,
 }
 
 impl<'a> Source<'a> {
-    fn new(shared: &LogShared, file: &'a dyn File, end: Position) -> io::Result<Self> {
+    fn new(shared: &SharedLog, file: &'a dyn File, end: Position) -> io::Result<Self> {
         let mut walk = Walk::new(file, shared.tag, Depth::Full, FIRST_FRAME, end.get(), None);
         Ok(Self { current: walk.next_valid()?, walk })
     }
 
     /// Whether a frame shows that the history `at` is another one, or that the segment goes on behind its `end`.
-    fn contradicts(&mut self, at: Expected, end: Offset) -> io::Result<bool> {
+    fn contradicts(&mut self, at: Continuation, end: Offset) -> io::Result<bool> {
         while let Some(frame) = self.current.filter(|frame| frame.ends() <= at.offset) {
             if frame.ends() == at.offset && frame.header.chain != at.chain {
                 return Ok(true);
@@ -323,7 +340,7 @@ impl<'a> Source<'a> {
     }
 
     /// The batch that continues the history `at`, or the gap that contains its offset.
-    fn frame(&mut self, at: Expected) -> io::Result<Option<(Walked, Bytes)>> {
+    fn frame(&mut self, at: Continuation) -> io::Result<Option<(VerifiedFrame, Bytes)>> {
         while self.current.is_some_and(|frame| frame.ends() <= at.offset) {
             self.current = self.walk.next_valid()?;
         }

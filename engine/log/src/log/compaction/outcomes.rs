@@ -1,7 +1,11 @@
-//! Tells a run how the transaction of each batch has ended.
+//! Tells a compaction whether each transactional batch was committed or aborted.
 //!
-//! The log lists its newest aborts. For an older batch, the run stops at that batch, and searches the control batches
-//! behind it in steps of their own. So no step takes long, and no batch is judged before its outcome is proven.
+//! An aborted record must not replace a committed record with the same key. So compaction decides about a
+//! batch only after its outcome is proven.
+//!
+//! The log lists only its newest aborts. At an older batch, the compaction stops and searches the later
+//! control batches, each of which commits or aborts a transaction. The search reads a limited number of bytes
+//! in each step, so the caller can still pause the compaction.
 
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Offset, ProducerId};
@@ -13,7 +17,7 @@ use crate::log::error::ReadError;
 use crate::log::reading::reader::LogReader;
 use crate::transactions::Outcomes;
 
-/// What a batch is to a transaction.
+/// Whether a batch belongs to a transaction, and how that transaction has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// It has no records of a transaction.

@@ -1,8 +1,8 @@
-//! The file of a compacted segment.
+//! Writes the new file of a segment that is being compacted.
 //!
-//! As long as nothing was removed, the new frames are those of the source, and no file exists. The first
-//! change creates it, and the next steps copy the frames before the change. So a segment whose records all stay
-//! is only read.
+//! Often all records of a segment stay, and writing it again would be a waste. So no file exists as long as
+//! nothing was removed. The first change creates the file, and the next steps copy the frames (stored
+//! batches) before the change from the old file. A segment whose records all stay is only read.
 
 use std::io;
 use std::ops::Range;
@@ -14,13 +14,13 @@ use tidelog_wire::lengths::{narrow, wide};
 
 use crate::locks::Arc;
 use crate::log::error::LogError;
-use crate::log::shared::LogShared;
+use crate::log::shared::SharedLog;
 use crate::segment::digest::Digest;
 use crate::segment::frame::{COMPACTED, FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES};
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::stored::BatchFacts;
 use crate::segment::summary::Summary;
-use crate::segment::walk::Walked;
+use crate::segment::walk::VerifiedFrame;
 use crate::segment::{self, LogTag};
 use crate::storage::io_errors::if_there;
 use crate::storage::{File, OpenMode, Position, Storage};
@@ -67,7 +67,7 @@ enum FileState {
 }
 
 impl Output {
-    pub(super) fn new(shared: &LogShared, header: &SegmentHeader) -> Self {
+    pub(super) fn new(shared: &SharedLog, header: &SegmentHeader) -> Self {
         Self {
             storage: Arc::clone(&shared.core.storage),
             path: shared.path.join(segment::temporary_name(header.base)),
@@ -104,6 +104,11 @@ impl Output {
 
     /// Adds removed records. Consecutive gaps become one.
     pub(super) fn gap(&mut self, offsets: Range<Offset>, last: FrameHeader) {
+        debug_assert_eq!(
+            self.gap.as_ref().map_or(self.summary.end, |before| before.offsets.end),
+            offsets.start,
+            "the frames and gaps of a compacted segment cover each offset once"
+        );
         let begins = self.gap.take().map_or(offsets.start, |before| before.offsets.start);
         self.gap = Some(Gap { offsets: begins..offsets.end, last });
     }
@@ -157,9 +162,13 @@ impl Output {
     }
 
     fn put(&mut self, header: FrameHeader, batch: &Bytes) -> Result<(), LogError> {
+        debug_assert!(
+            matches!(self.file, FileState::Same | FileState::Open { .. }),
+            "no frame follows the footer of a compacted segment"
+        );
         let position = self.summary.end_position;
         let header = header.sealed(position, batch.get(..PREFIX_BYTES).unwrap_or_default());
-        self.summary.take(&Walked { position, header, batch: BatchFacts::decode(batch) });
+        self.summary.take(&VerifiedFrame { position, header, batch: BatchFacts::decode(batch) });
         self.digest = self.digest.with(&header);
         self.lacks_records |= header.kind == COMPACTED;
 
@@ -217,6 +226,10 @@ impl Output {
 
     /// The file has another name now.
     pub(super) fn replaced(&mut self) {
+        debug_assert!(
+            matches!(self.file, FileState::Complete),
+            "only a complete and synced file replaces a segment"
+        );
         self.file = FileState::Gone;
     }
 

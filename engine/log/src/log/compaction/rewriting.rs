@@ -1,4 +1,7 @@
-//! Rewrites one sealed segment without the records that a run removes.
+//! Rewrites one sealed (complete) segment without the records that a compaction removes.
+//!
+//! Each batch stays as it is, loses some records, or becomes a gap, which only states the removed offsets.
+//! The remaining records keep their offsets. The parent module has the rules for what stays.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,21 +16,21 @@ use super::frames::Frames;
 use super::keys::{Keys, let_others_run};
 use super::outcomes::{Lookup, Role};
 use super::output::Output;
-use super::replacing::Replaced;
+use super::replacing::ReplaceOutcome;
 use super::{CompactionError, CompactionStep};
 use crate::locks::Arc;
 use crate::log::error::ReadError;
 use crate::log::reading::locate::read_failed;
 use crate::log::reading::reader::LogReader;
-use crate::log::shared::LogShared;
+use crate::log::shared::SharedLog;
 use crate::segment::LogTag;
 use crate::segment::header::FIRST_FRAME;
-use crate::segment::walk::{Depth, Step, Walk, Walked};
+use crate::segment::walk::{Depth, Step, VerifiedFrame, Walk};
 use crate::storage::{File, Position};
 
 /// Which records a run removes.
 pub(super) struct Rules<'a> {
-    /// It has the cipher.
+    /// The reader of the log, whose cipher decrypts and encrypts the batches.
     pub(super) reader: &'a LogReader,
     pub(super) keys: &'a Keys,
     /// Tombstones below this offset are removed.
@@ -35,7 +38,7 @@ pub(super) struct Rules<'a> {
 }
 
 /// What stays of a batch.
-enum Left {
+enum BatchRemainder {
     All,
     Some(Bytes),
     Nothing,
@@ -46,18 +49,18 @@ impl Rules<'_> {
     pub(super) fn write(
         &self,
         output: &mut Output,
-        walked: &Walked,
+        walked: &VerifiedFrame,
         batch: &Bytes,
         role: Role,
         has_sequence: bool,
     ) -> Result<(), CompactionError> {
         match self.left_of(batch.clone(), role, has_sequence)? {
-            Left::All => output.frame(walked.header, batch)?,
-            Left::Some(changed) => {
+            BatchRemainder::All => output.frame(walked.header, batch)?,
+            BatchRemainder::Some(changed) => {
                 output.change()?;
                 output.changed_frame(walked.header, &changed)?;
             }
-            Left::Nothing => {
+            BatchRemainder::Nothing => {
                 output.change()?;
                 output.gap(walked.begins()..walked.ends(), walked.header);
             }
@@ -73,13 +76,18 @@ impl Rules<'_> {
     }
 
     /// A batch that `has_sequence` keeps its header for as long as tombstones are kept.
-    fn left_of(&self, bytes: Bytes, role: Role, has_sequence: bool) -> Result<Left, CompactionError> {
-        let Ok(stored) = StoredBatch::parse(bytes, BatchLimits::CAP) else { return Ok(Left::All) };
-        let Some(last) = stored.last_offset() else { return Ok(Left::All) };
+    fn left_of(
+        &self,
+        bytes: Bytes,
+        role: Role,
+        has_sequence: bool,
+    ) -> Result<BatchRemainder, CompactionError> {
+        let Ok(stored) = StoredBatch::parse(bytes, BatchLimits::CAP) else { return Ok(BatchRemainder::All) };
+        let Some(last) = stored.last_offset() else { return Ok(BatchRemainder::All) };
         if stored.is_control() {
             let end = ControlRecord::of(stored.bytes()).map(|record| record.end);
             let is_old_commit = end == Some(TransactionEnd::Committed) && last < self.tombstones;
-            return Ok(if is_old_commit { Left::Nothing } else { Left::All });
+            return Ok(if is_old_commit { BatchRemainder::Nothing } else { BatchRemainder::All });
         }
 
         let plain = self.reader.decrypt(stored.clone())?;
@@ -98,14 +106,23 @@ impl Rules<'_> {
 
         let count = changed.as_ref().map_or(batch.count(), AnyBatch::count);
         if count == 0 && (last < self.tombstones || !has_sequence) {
-            return Ok(Left::Nothing);
+            return Ok(BatchRemainder::Nothing);
         }
 
         // Another producer may have compressed it better. A batch above the limit could never be read again.
         let fits = |changed: &AnyBatch| changed.bytes().len() <= BatchLimits::CAP.batch_bytes_max;
-        let Some(changed) = changed.filter(fits).or(settled) else { return Ok(Left::All) };
+        let Some(changed) = changed.filter(fits).or(settled) else { return Ok(BatchRemainder::All) };
         let failed = |source| ReadError::Key { log: self.reader.log(), offset: last, source };
-        Ok(Left::Some(self.reader.cipher().encrypt_again(&stored, changed).map_err(failed)?.into_bytes()))
+        let rewritten = self.reader.cipher().encrypt_again(&stored, changed).map_err(failed)?;
+        debug_assert!(
+            count == 0 || rewritten.key_id() == stored.key_id(),
+            "a changed batch with records keeps its key of encryption"
+        );
+        debug_assert!(
+            stored.salt().is_none() || rewritten.salt() != stored.salt(),
+            "a changed batch gets a new salt, so that no AES key encrypts two plaintexts"
+        );
+        Ok(BatchRemainder::Some(rewritten.into_bytes()))
     }
 }
 
@@ -139,7 +156,7 @@ impl Producers {
     }
 
     /// Whether the batch has the last sequence number of its producer in this segment.
-    fn ends_with(&self, walked: &Walked) -> bool {
+    fn ends_with(&self, walked: &VerifiedFrame) -> bool {
         let Some(batch) = &walked.batch else { return false };
         batch.producer.is_some_and(|producer| self.last.get(&producer.id) == Some(&batch.base_offset))
     }
@@ -147,14 +164,14 @@ impl Producers {
 
 /// One segment that is being rewritten.
 #[derive(Debug)]
-pub(super) struct Rewriting {
+pub(super) struct SegmentRewrite {
     pub(super) frames: Frames,
     producers: Producers,
     output: Output,
 }
 
-impl Rewriting {
-    pub(super) fn new(shared: &LogShared, frames: Frames) -> Self {
+impl SegmentRewrite {
+    pub(super) fn new(shared: &SharedLog, frames: Frames) -> Self {
         let producers = Producers { last: BTreeMap::new(), read_to: FIRST_FRAME };
         Self { producers, output: Output::new(shared, &frames.header), frames }
     }
@@ -162,7 +179,7 @@ impl Rewriting {
     /// Reads the next frames. At the end, replaces the segment, unless all of its records stay.
     pub(super) fn step(
         &mut self,
-        shared: &LogShared,
+        shared: &SharedLog,
         rules: &Rules<'_>,
         lookup: &mut Lookup,
         bytes_max: u64,
@@ -206,9 +223,9 @@ impl Rewriting {
         let Some(path) = output.finish(&frames.header)? else { return Ok(CompactionStep::Done) };
         let old = (Arc::clone(&frames.segment), source);
         match shared.replace_segment(frames.segment.base..frames.end, Some(&old), path)? {
-            Replaced::Yes => output.replaced(),
-            Replaced::Waiting => return Ok(CompactionStep::Waiting),
-            Replaced::Gone => {}
+            ReplaceOutcome::Yes => output.replaced(),
+            ReplaceOutcome::Waiting => return Ok(CompactionStep::Waiting),
+            ReplaceOutcome::Gone => {}
         }
         Ok(CompactionStep::Done)
     }

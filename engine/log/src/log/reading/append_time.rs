@@ -1,10 +1,13 @@
-//! Finds when a record was appended, from the header of its frame.
+//! Finds when a record was appended.
+//!
+//! A producer may give its records any time. The header of each frame (stored batch) has the time of the
+//! append, which never falls within a log.
 //!
 //! Not here: the times that producers give to records ([`LogReader::offset_at_time`]).
 
 use tidelog_wire::ids::{Offset, TimestampMs};
 
-use super::locate::Located;
+use super::locate::OffsetLocation;
 use super::reader::LogReader;
 use crate::log::error::ReadError;
 
@@ -36,9 +39,9 @@ impl LogReader {
 
             let open = shared.open_segment(&segment)?;
             match shared.locate(&segment, &open, at)? {
-                Located::Frame(walked) => return Ok(Some(walked.header.append_time)),
-                Located::Removed(gap) => at = gap.ends(),
-                Located::Damaged(hole) => {
+                OffsetLocation::Frame(walked) => return Ok(Some(walked.header.append_time)),
+                OffsetLocation::Removed(gap) => at = gap.ends(),
+                OffsetLocation::Damaged(hole) => {
                     return Err(ReadError::Damaged { log: shared.id, range: hole.offsets });
                 }
             }

@@ -1,4 +1,7 @@
-//! Remembers where the last reads ended. A sequential reader continues there without a search.
+//! Remembers the file positions where the last reads of a log ended.
+//!
+//! Finding the frame (stored batch) of an offset needs a search in the index and in the file. Most readers
+//! are sequential, and can continue at a remembered position without that search.
 
 use std::collections::VecDeque;
 

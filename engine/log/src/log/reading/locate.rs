@@ -1,5 +1,7 @@
-//! Finds the frame of an offset: a search in the sparse index, followed by a short walk over frame
-//! headers.
+//! Finds the frame (a batch with the header under which a segment stores it) that contains an offset.
+//!
+//! The index of a segment is sparse: it lists only some of the frames. So the search takes the last index
+//! entry at or below the offset, and then walks over a few frame headers.
 
 use std::io;
 
@@ -9,7 +11,7 @@ use crate::locks::Arc;
 use crate::log::damage::Hole;
 use crate::log::error::ReadError;
 use crate::log::segments::Segment;
-use crate::log::shared::LogShared;
+use crate::log::shared::SharedLog;
 use crate::log::writing::buffer::BufferedFile;
 use crate::segment::file_name;
 use crate::segment::footer::IndexEntry;
@@ -18,7 +20,7 @@ use crate::segment::sealed::load_sealed;
 use crate::segment::state::SegmentState;
 use crate::segment::stored::BatchFacts;
 use crate::segment::summary::{Summary, entry_for_offset, entry_for_time};
-use crate::segment::walk::{Depth, Step, Walk, Walked};
+use crate::segment::walk::{Depth, Step, VerifiedFrame, Walk};
 use crate::storage::open_files::OpenSegment;
 use crate::storage::salvage::Salvage;
 use crate::storage::{File, OpenMode, Position};
@@ -28,16 +30,16 @@ use crate::storage::{File, OpenMode, Position};
 const CATCH_UP_ROUNDS: usize = 4;
 
 /// Result of locating an offset.
-pub(crate) enum Located {
+pub(crate) enum OffsetLocation {
     /// The frame whose batch contains the offset.
-    Frame(Walked),
+    Frame(VerifiedFrame),
     /// Compaction has removed the record. The frame is the gap that contains its offset.
-    Removed(Walked),
+    Removed(VerifiedFrame),
     /// The offset is damaged. The hole ends at the next valid batch or at the end of the segment.
     Damaged(Hole),
 }
 
-impl LogShared {
+impl SharedLog {
     pub(crate) fn open_segment(&self, segment: &Segment) -> Result<Arc<OpenSegment>, ReadError> {
         let key = (self.id, segment.base);
         let replaced = || segment.facts().replaced.clone();
@@ -209,7 +211,7 @@ impl LogShared {
         segment: &Segment,
         open: &OpenSegment,
         offset: Offset,
-    ) -> Result<Located, ReadError> {
+    ) -> Result<OffsetLocation, ReadError> {
         let entry = self.entry_for(segment, open, Key::Offset(offset))?;
         let mut good = entry.map_or((segment.base, FIRST_FRAME), |entry| (entry.offset, entry.position));
         let (segment_end, limit) = segment.end();
@@ -230,7 +232,7 @@ impl LogShared {
                     break (walked.begins(), walked.position);
                 }
                 if walked.is_gap() && walked.ends() > offset {
-                    return Ok(Located::Removed(walked));
+                    return Ok(OffsetLocation::Removed(walked));
                 }
                 if walked.is_gap() {
                     passed = None;
@@ -251,13 +253,13 @@ impl LogShared {
 
             // The batch's own checksum covers its record count, so verify it.
             if verifies(walked.position).map_err(failed)? {
-                return Ok(Located::Frame(walked));
+                return Ok(OffsetLocation::Frame(walked));
             }
 
             let to = self.damage_end(segment, file, walked.position)?;
             let hole = Hole::between(begins, to);
             if to.0 > offset {
-                return Ok(Located::Damaged(hole));
+                return Ok(OffsetLocation::Damaged(hole));
             }
 
             self.mark_hole(&hole, open.file.refused(hole.bytes.clone()).as_deref());
@@ -272,7 +274,7 @@ impl LogShared {
         {
             good = last;
         }
-        Ok(Located::Damaged(Hole::between(good, next_begins)))
+        Ok(OffsetLocation::Damaged(Hole::between(good, next_begins)))
     }
 
     /// The batches of `segment` with a record at or after `time`, in order.

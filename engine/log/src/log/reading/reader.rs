@@ -1,8 +1,12 @@
-//! Reads a log: returns whole batches as stored on disk, each verified first.
+//! Reads whole batches from a log, as they are stored on disk.
 //!
-//! A [`LogReader`] locks the state that it shares with the writer only briefly. The batches that it
-//! returns are slices of one read. Bytes that do not verify are never returned. Their offsets are
-//! marked as damaged, and reading them returns an error with the range.
+//! A disk can return wrong bytes, and no consumer may get them. So a [`LogReader`] verifies each batch that
+//! it reads from a file. If bytes do not verify, it marks their offsets as damaged, and a read of these
+//! offsets returns an error with the range. A read error of the disk also fails the read, but marks nothing,
+//! because it may be temporary.
+//!
+//! A reader locks the state that it shares with the writer only briefly. The batches that it returns are
+//! usually slices of one read, not copies.
 
 use std::path::PathBuf;
 
@@ -13,18 +17,18 @@ use tidelog_wire::lengths::narrow;
 use tidelog_wire::records::Records;
 
 use super::hints::Hint;
-use super::locate::{Located, read_failed};
-use super::verify::Verified;
-use super::watch::{Subscription, Visible};
+use super::locate::{OffsetLocation, read_failed};
+use super::verify::VerifiedPiece;
+use super::watch::{Subscription, Visibility};
 use crate::encryption::{Cipher, KeyError, NoKeys};
 use crate::locks::Arc;
 use crate::log::ReadBatches;
 use crate::log::damage::Hole;
 use crate::log::error::ReadError;
 use crate::log::segments::Segment;
-use crate::log::shared::{LogShared, View};
+use crate::log::shared::{SharedLog, View};
 use crate::segment;
-use crate::segment::batches::{Span, Taken, read_batches};
+use crate::segment::batches::{Span, VerifiedBatches, read_batches};
 use crate::segment::state::SegmentState;
 use crate::segment::stored::BatchFacts;
 use crate::storage::io_errors::is_refusal;
@@ -38,8 +42,8 @@ const READ_BYTES_MAX: usize = 32 << 20;
 /// A handle for reading a log. Clones are cheap, and any thread may use them.
 #[derive(Clone, Debug)]
 pub struct LogReader {
-    pub(crate) shared: Arc<LogShared>,
-    pub(crate) visible: Visible,
+    pub(crate) shared: Arc<SharedLog>,
+    pub(crate) visible: Visibility,
     pub(crate) cipher: Option<Arc<dyn Cipher>>,
 }
 
@@ -52,7 +56,7 @@ impl LogReader {
 
     /// Returns a reader of the same log with another visible end.
     #[must_use]
-    pub fn seeing(&self, visible: Visible) -> Self {
+    pub fn seeing(&self, visible: Visibility) -> Self {
         Self { visible, ..self.clone() }
     }
 
@@ -99,7 +103,7 @@ impl LogReader {
     /// one, the log end.
     #[must_use]
     pub fn stable_end(&self) -> Offset {
-        self.shared.view().end_for(Visible::Stable)
+        self.shared.view().end_for(Visibility::Stable)
     }
 
     /// Returns what `read` returns for the transactions of the log. Appends wait meanwhile.
@@ -120,7 +124,7 @@ impl LogReader {
     /// As [`LogReader::read`]. The search has not changed.
     pub fn search_outcomes(&self, search: &mut Outcomes, bytes_max: usize) -> Result<(), ReadError> {
         if !search.join(&self.outcomes()) {
-            let read = self.seeing(Visible::Appended).read_kept(search.next(), bytes_max)?;
+            let read = self.seeing(Visibility::Appended).read_kept(search.next(), bytes_max)?;
             search.read(&read.batches, read.next);
         }
         Ok(())
@@ -381,7 +385,7 @@ impl LogReader {
         let open = self.shared.open_segment(&segment)?;
 
         match self.shared.locate(&segment, &open, before)? {
-            Located::Frame(walked) => match walked.batch {
+            OffsetLocation::Frame(walked) => match walked.batch {
                 Some(batch) if batch.end() == offset => Ok(walked.header.chain),
                 Some(batch) => Err(ReadError::InsideBatch {
                     log: self.shared.id,
@@ -390,13 +394,13 @@ impl LogReader {
                 }),
                 None => Err(self.damaged(before, offset)),
             },
-            Located::Removed(gap) if gap.ends() == offset => Ok(gap.header.chain),
-            Located::Removed(gap) => Err(ReadError::InsideBatch {
+            OffsetLocation::Removed(gap) if gap.ends() == offset => Ok(gap.header.chain),
+            OffsetLocation::Removed(gap) => Err(ReadError::InsideBatch {
                 log: self.shared.id,
                 asked: offset,
                 batch: gap.begins()..gap.ends(),
             }),
-            Located::Damaged(hole) => Err(self.damaged_in(&segment, &open, hole)),
+            OffsetLocation::Damaged(hole) => Err(self.damaged_in(&segment, &open, hole)),
         }
     }
 
@@ -458,9 +462,9 @@ impl LogReader {
         }
 
         let walked = match self.shared.locate(segment, &open, from)? {
-            Located::Frame(walked) => walked,
-            Located::Removed(gap) => return Ok(ReadBatches { batches: Vec::new(), next: gap.ends() }),
-            Located::Damaged(hole) => return Err(self.damaged_in(segment, &open, hole)),
+            OffsetLocation::Frame(walked) => walked,
+            OffsetLocation::Removed(gap) => return Ok(ReadBatches { batches: Vec::new(), next: gap.ends() }),
+            OffsetLocation::Damaged(hole) => return Err(self.damaged_in(segment, &open, hole)),
         };
         let base = walked.batch.map_or(from, |batch| batch.base_offset);
 
@@ -490,13 +494,13 @@ impl LogReader {
         position: Position,
         first_len: usize,
         span: Span,
-    ) -> Result<Taken, ReadError> {
+    ) -> Result<VerifiedBatches, ReadError> {
         let end = segment.facts().end_position;
         read_batches(file, self.shared.tag, position..end, first_len, span)
             .map_err(|source| read_failed(segment, "read batches", source))
     }
 
-    fn taken(&self, segment: &Segment, taken: Taken, next: Offset) -> ReadBatches<BytesMut> {
+    fn taken(&self, segment: &Segment, taken: VerifiedBatches, next: Offset) -> ReadBatches<BytesMut> {
         self.shared.hints.put(Hint { offset: next, base: segment.base, position: taken.position });
         ReadBatches { batches: taken.batches, next }
     }
@@ -597,7 +601,7 @@ impl LogReader {
     ///
     /// # Errors
     /// As [`LogReader::verify`].
-    pub fn scrub(&self, from: Offset, bytes_max: u64) -> Result<Verified, ReadError> {
+    pub fn scrub(&self, from: Offset, bytes_max: u64) -> Result<VerifiedPiece, ReadError> {
         let (segment, at, end) = {
             let mut view = self.shared.view();
             let at = from.max(view.first_kept());

@@ -1,7 +1,10 @@
-//! The ranges of a log that the disk has refused to read, for the health of a node.
+//! Refusals: the offset ranges of a log for which the disk has returned a read error.
 //!
-//! Such an error may pass, so a refusal never prevents a read. It ends when a read of its first offset succeeds, or
-//! when the range is marked as damaged. Time alone does not end it.
+//! A node must report and repair such ranges. But a read error may be temporary, so the range is not marked
+//! as damaged, and later reads try again.
+//!
+//! A refusal ends when a read of its first offset succeeds, when the range is marked as damaged, or when its
+//! segment is removed. Time alone does not end it. A log remembers at most 16 refusals.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

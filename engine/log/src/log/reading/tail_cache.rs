@@ -1,14 +1,17 @@
 //! The tail cache: readers that keep up with a log share its newest batches.
 //!
-//! A read from a file costs a system call and a checksum, and needs a thread that may wait for the disk. With 100 consumers of
-//! a log, each new batch would cost all that 100 times.
+//! A read from a file costs a system call and a checksum, and needs a thread that may wait for the disk. With
+//! 100 consumers of a log, each new batch would cost all that 100 times.
 //!
-//! 1. A reader that reaches the end of a log marks the log as [followed](Following).
+//! 1. A reader that reaches the end of a log marks the log as [followed](TailBudget). That lasts for a
+//!    limited number of appended bytes, so a log without readers soon stops filling the cache.
 //! 2. The writer of a followed log copies each new batch into the cache, before readers can see that batch.
+//!    It skips very large batches, and batches without records.
 //! 3. All logs share one limit of bytes. The oldest batches leave first.
 //!
-//! The checksum of a cached batch was verified before its append. It belongs to one session of its log, whose history
-//! only grows. So no cached batch ever becomes wrong.
+//! The checksum of a cached batch was verified before its append. A cached batch belongs to one session of
+//! its log, which lasts until the log is removed or opened again (`crate::log::sessions`), and within a
+//! session the log only grows. So no cached batch ever becomes wrong.
 //!
 //! Not here: which offsets a reader may see (`super::reader`).
 
@@ -21,7 +24,7 @@ use tidelog_wire::lengths::wide;
 use crate::locks::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::locks::{Mutex, locked};
 use crate::log::ReadBatches;
-use crate::log::writing::plan::Planned;
+use crate::log::writing::plan::PlannedFrame;
 use crate::segment::batches::Span;
 use crate::segment::frame::FRAME_HEADER_BYTES;
 
@@ -58,9 +61,9 @@ struct CachedBatch {
 
 /// The bytes that a log may still add to the cache. Readers renew them, so a log without readers soon stops copying.
 #[derive(Debug, Default)]
-pub(crate) struct Following(AtomicUsize);
+pub(crate) struct TailBudget(AtomicUsize);
 
-impl Following {
+impl TailBudget {
     /// Whether the log is followed. If so, counts `bytes`.
     fn spend(&self, bytes: usize) -> bool {
         let rest = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
@@ -79,12 +82,12 @@ impl TailCache {
     }
 
     /// Notes that a reader is at the end of a log. A quarter of the cache may then get the next batches of this log.
-    pub(crate) fn follow(&self, log: &Following) {
+    pub(crate) fn follow(&self, log: &TailBudget) {
         log.0.store(self.bytes_max / 4, Ordering::Relaxed);
     }
 
     /// Copies the batches of new `frames`, if their log is followed.
-    pub(crate) fn add(&self, session: u64, log: &Following, frames: &[Planned]) {
+    pub(crate) fn add(&self, session: u64, log: &TailBudget, frames: &[PlannedFrame]) {
         for frame in frames {
             let (_, stamped) = frame.head.split_at(FRAME_HEADER_BYTES);
             let memory = stamped.len() + frame.rest.len() + OVERHEAD_BYTES;
@@ -137,6 +140,8 @@ impl Contents {
         {
             self.bytes -= self.batches.remove(&oldest).map_or(0, |batch| batch.memory());
         }
+        debug_assert!(self.bytes <= bytes_max, "the tail cache stays within its limit");
+        debug_assert_eq!(self.order.len(), self.batches.len(), "the order of eviction has each batch once");
     }
 }
 

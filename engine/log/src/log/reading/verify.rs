@@ -1,18 +1,21 @@
-//! Verifies a log piece by piece: reads everything that a reader could request, and returns the bad
-//! ranges.
+//! Verifies a log in small steps, and returns its damaged ranges.
 //!
-//! 1. Every batch is read and verified as in [`LogReader::read`]. Batches that do not verify are
-//!    marked as damaged.
-//! 2. After the first batch of each segment, its header is verified. A replica rewrites a damaged one,
-//!    or marks it (`crate::log::headers`).
-//! 3. After the last batch of a sealed segment, its index and footer are verified too. If they are
-//!    invalid or unreadable, the segment is examined as on its first use: recovery rewrites them from the frames
-//!    (`crate::log::first_use`).
+//! Damage in records that nobody reads would stay unnoticed until the other replicas have lost them too. So
+//! verification reads everything that a reader could request:
 //!
-//! The caller decides how much to read at a time and may pause between two pieces. No lock is held
-//! during reads, so the writer and other readers continue.
+//! 1. Every batch is read and verified as in [`LogReader::read`]. Batches that do not verify are marked as
+//!    damaged.
+//! 2. After the first batch of each segment, its header is verified. A replica rewrites a damaged header, or
+//!    marks it (`crate::log::headers`).
+//! 3. After the last batch of a sealed (complete) segment, its index and footer are verified too. If they are
+//!    invalid or unreadable, the segment is examined as on its first use: recovery rewrites them from the
+//!    batches (`crate::log::first_use`).
 //!
-//! Bytes in the page cache are not read from the disk again, except by the regular scrubs (`LogReader::scrub`).
+//! The caller decides how much to read at a time and may pause between two steps. No lock is held during
+//! reads, so the writer and other readers continue.
+//!
+//! Bytes in the page cache are not read from the disk again, except by the regular scrubs
+//! (`LogReader::scrub`), which drop the cached pages first.
 //!
 //! Not here: when to verify, and the repair of damage (`node`).
 
@@ -24,9 +27,9 @@ use tidelog_wire::lengths::wide;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::reader::LogReader;
-use super::watch::Visible;
+use super::watch::Visibility;
 use crate::locks::Arc;
-use crate::log::compaction::Compacted;
+use crate::log::compaction::CompactionProgress;
 use crate::log::error::ReadError;
 use crate::log::segments::Segment;
 use crate::log::writing::writer::LogWriter;
@@ -40,13 +43,13 @@ const READ_BYTES: usize = 1 << 20;
 
 /// Result of verifying one piece.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifiedPiece {
     /// Start of the next piece.
     pub next: Offset,
     /// Size of the valid batches.
     pub bytes: u64,
-    /// Up to where the replica had compacted the log at the start of this piece: [`Compacted::keys`] and
-    /// [`Compacted::tombstones`].
+    /// Up to where the replica had compacted the log at the start of this piece: [`CompactionProgress::keys`] and
+    /// [`CompactionProgress::tombstones`].
     pub compacted: (Offset, Offset),
     /// Sum of the hashes of the compacted batches in this piece. Replicas that have compacted equally far have
     /// the same sum over all pieces.
@@ -76,13 +79,13 @@ impl LogReader {
     /// one batch if any is visible. Starts at the log start if `from` is lower.
     ///
     /// Damage is marked as by any other read, so the next checkpoint contains it. The log is
-    /// completely verified once [`Verified::next`] reaches the end that the log had before the
+    /// completely verified once [`VerifiedPiece::next`] reaches the end that the log had before the
     /// first piece.
     ///
     /// # Errors
     /// [`ReadError::Removed`], [`ReadError::Reopened`]: the log was removed, or a new reader is
     /// needed. [`ReadError::OutOfRange`]: `from` is above the end of the log.
-    pub fn verify(&self, from: Offset, bytes_max: u64) -> Result<Verified, ReadError> {
+    pub fn verify(&self, from: Offset, bytes_max: u64) -> Result<VerifiedPiece, ReadError> {
         self.verify_below(Offset(u64::MAX), from.max(self.start()), bytes_max)
     }
 
@@ -93,9 +96,10 @@ impl LogReader {
         to: Offset,
         from: Offset,
         bytes_max: u64,
-    ) -> Result<Verified, ReadError> {
-        let Compacted { keys, tombstones, .. } = self.compacted();
-        let mut piece = Verified { next: from, compacted: (keys, tombstones), ..Verified::default() };
+    ) -> Result<VerifiedPiece, ReadError> {
+        let CompactionProgress { keys, tombstones, .. } = self.compacted();
+        let mut piece =
+            VerifiedPiece { next: from, compacted: (keys, tombstones), ..VerifiedPiece::default() };
         let mut spent = 0_u64;
         while spent < bytes_max.max(1) && piece.next < to {
             let at = piece.next;
@@ -217,7 +221,8 @@ impl LogWriter {
     /// Verifies the batch at `offset`, and the header if a segment begins there. Damage and refusals are then known as
     /// after a scrub.
     pub(in crate::log) fn report_damage_at(&self, offset: Offset) {
-        let reader = LogReader { shared: Arc::clone(&self.shared), visible: Visible::Appended, cipher: None };
+        let reader =
+            LogReader { shared: Arc::clone(&self.shared), visible: Visibility::Appended, cipher: None };
         if let Err(error) = reader.verify_below(offset.plus(1), offset, 1) {
             tracing::debug!(log = %self.shared.id, %offset, %error, "the log no longer has this offset");
         }
@@ -226,7 +231,8 @@ impl LogWriter {
     /// Marks the ranges that a checkpoint lists as damaged, except for those that can be read now.
     /// They may have been repaired meanwhile. Also marks a header again that is still damaged.
     pub fn restore_damage(&self, ranges: &[Range<Offset>]) {
-        let reader = LogReader { shared: Arc::clone(&self.shared), visible: Visible::Appended, cipher: None };
+        let reader =
+            LogReader { shared: Arc::clone(&self.shared), visible: Visibility::Appended, cipher: None };
         for range in ranges {
             // The reads below check the headers of sealed segments, but not that of the active one.
             let last = self.shared.view().segment_for(Offset(range.end.get().saturating_sub(1)));

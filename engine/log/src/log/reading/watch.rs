@@ -1,14 +1,14 @@
-//! Lets readers wait for new records without polling, by callbacks that run once.
+//! Lets readers wait for new records without polling. A reader registers a callback, which runs once.
 //!
-//! A reader waits for the append, the sync or a transaction, depending on what it can see. The kinds are
-//! separate, so no callback runs too early.
+//! Readers differ in what they may see ([`Visibility`]). A reader therefore waits for an append, for a sync,
+//! or for the end of a transaction. Each kind has its own list of callbacks, so no callback runs too early.
 //!
-//! A callback runs on the thread that made the records visible, so it should only wake another
-//! thread. No engine lock is held. The writer of an embedded log may hold the lock of a
-//! [`BatchLog`](crate::embedded::BatchLog) or lead a group commit when a callback becomes due.
-//! The callback is then deferred ([`Watch::due`]). It runs at the end of the call
-//! ([`Watch::deliver`]) or on another thread whose call ends earlier. A callback may therefore
-//! append to, sync and trim the same log. Dropping the [`Subscription`] cancels the callback.
+//! A callback runs on the thread that made the records visible, so it should only wake another thread. No
+//! engine lock is held. The writer of an embedded log may hold the lock of a
+//! [`BatchLog`](crate::embedded::BatchLog) or lead a group commit when a callback becomes due. The callback
+//! is then deferred ([`Watch::due`]). It runs at the end of the call ([`Watch::deliver`]) or on another
+//! thread whose call ends earlier. A callback may therefore append to, sync and trim the same log. Dropping
+//! the [`Subscription`] cancels the callback.
 
 use std::collections::BTreeMap;
 use std::{fmt, mem};
@@ -20,7 +20,7 @@ use crate::locks::{Arc, Mutex, locked};
 
 /// The end of the log as a reader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Visible {
+pub enum Visibility {
     /// All appended records. Under consensus all of them are committed.
     Appended,
     /// Only durable records. The default for readers of embedded logs.
@@ -36,22 +36,22 @@ type Callback = Box<dyn FnOnce() + Send>;
 type Key = (Offset, u64);
 
 #[derive(Default)]
-struct Waiting {
+struct Callbacks {
     next: u64,
     appended: BTreeMap<Key, Callback>,
     durable: BTreeMap<Key, Callback>,
     stable: BTreeMap<Key, Callback>,
     /// Deferred callbacks, in order. The next call that ends runs them.
-    deferred: Vec<(Visible, Key, Callback)>,
+    deferred: Vec<(Visibility, Key, Callback)>,
     ended: bool,
 }
 
-impl Waiting {
-    fn who_see(&mut self, visible: Visible) -> &mut BTreeMap<Key, Callback> {
+impl Callbacks {
+    fn who_see(&mut self, visible: Visibility) -> &mut BTreeMap<Key, Callback> {
         match visible {
-            Visible::Appended => &mut self.appended,
-            Visible::Durable => &mut self.durable,
-            Visible::Stable => &mut self.stable,
+            Visibility::Appended => &mut self.appended,
+            Visibility::Durable => &mut self.durable,
+            Visibility::Stable => &mut self.stable,
         }
     }
 }
@@ -59,7 +59,7 @@ impl Waiting {
 /// The callbacks that wait for a log.
 #[derive(Default)]
 pub(crate) struct Watch {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<Callbacks>,
     /// Whether callbacks may be deferred. Every append reads this flag, which is cheaper than the
     /// lock.
     any_deferred: AtomicBool,
@@ -76,7 +76,7 @@ impl fmt::Debug for Watch {
 #[must_use = "dropping it cancels the callback"]
 pub struct Subscription {
     watch: Arc<Watch>,
-    visible: Visible,
+    visible: Visibility,
     key: Key,
 }
 
@@ -98,7 +98,7 @@ impl Watch {
     /// must read the end again and call [`Watch::advanced`], so that no growth is missed.
     pub(crate) fn register(
         self: &Arc<Self>,
-        visible: Visible,
+        visible: Visibility,
         offset: Offset,
         callback: Callback,
     ) -> Subscription {
@@ -116,14 +116,14 @@ impl Watch {
     }
 
     /// Runs the callbacks that wait for records below `end`, which are now visible.
-    pub(crate) fn advanced(&self, visible: Visible, end: Offset) {
+    pub(crate) fn advanced(&self, visible: Visibility, end: Offset) {
         self.due(visible, end);
         self.deliver();
     }
 
     /// Like [`Watch::advanced`], but defers the callbacks to the next [`Watch::deliver`], because
     /// the caller holds locks that they may need.
-    pub(crate) fn due(&self, visible: Visible, end: Offset) {
+    pub(crate) fn due(&self, visible: Visibility, end: Offset) {
         let mut waiting = locked(&self.waiting);
         let all = waiting.who_see(visible);
         if all.first_key_value().is_none_or(|((offset, _), _)| *offset >= end) {

@@ -1,4 +1,8 @@
 //! The actions of recovery: report, mark as damaged, copy to quarantine, cut and sync.
+//!
+//! The recovery of embedded logs (without raft), the recovery of replicas, and the check of an old segment at
+//! its first use share these actions. No action destroys data: bytes other than zeros are cut only after the
+//! quarantine (a directory that keeps such data for the operator) has a durable copy.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,30 +12,30 @@ use tidelog_wire::lengths::wide;
 
 use super::report::{LogRecovery, Phase, Stopwatch};
 use crate::classifier::scan::{Gap, Piece, Scan};
-use crate::classifier::table::{MarkSide, RecoveryAction, Row, Seen, decide};
+use crate::classifier::table::{MarkSide, Observation, RecoveryAction, Row, decide};
 use crate::core::Core;
 use crate::locks::Arc;
 use crate::log::damage::Damage;
 use crate::log::error::LogError;
 use crate::log::segments::Segments;
 use crate::log::writing::replay::Replay;
-use crate::log::writing::writer::Active;
+use crate::log::writing::writer::ActiveSegment;
 use crate::seeded;
 use crate::segment::LogTag;
 use crate::segment::footer::{FOOTER_BYTES, Footer, FooterFault, IndexEntry};
 use crate::segment::frame::FrameFault;
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::sealed::load_sealed;
-use crate::segment::walk::Walked;
+use crate::segment::walk::VerifiedFrame;
 use crate::storage::salvage::Salvage;
 use crate::storage::{File, Position, is_zeros, sync_parents, write_again};
 
 /// A recovered log.
 #[derive(Debug)]
-pub(crate) struct Recovered {
-    pub(crate) standing: Standing,
+pub(crate) struct RecoveredLog {
+    pub(crate) standing: RecoveredState,
     pub(crate) segments: Segments,
-    pub(crate) active: Option<Active>,
+    pub(crate) active: Option<ActiveSegment>,
     pub(crate) replay: Replay,
     pub(crate) damage: Damage,
     pub(crate) report: LogRecovery,
@@ -41,7 +45,7 @@ pub(crate) struct Recovered {
 
 /// The state of a recovered log.
 #[derive(Clone, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct RecoveredState {
     pub(crate) start: Offset,
     pub(crate) end: Offset,
     pub(crate) chain: Chain,
@@ -103,7 +107,7 @@ impl<'a> Recovery<'a> {
         path: &Path,
         position: Position,
         place: MarkSide,
-        seen: Seen,
+        seen: Observation,
     ) -> RecoveryAction {
         self.judge_with(path, position, place, seen, None)
     }
@@ -114,7 +118,7 @@ impl<'a> Recovery<'a> {
         path: &Path,
         position: Position,
         place: MarkSide,
-        seen: Seen,
+        seen: Observation,
         error: Option<String>,
     ) -> RecoveryAction {
         self.decided(decide(self.core.mode, place, seen), path, position, place, error)
@@ -141,7 +145,7 @@ impl<'a> Recovery<'a> {
         &mut self,
         found: &OwnSegment,
         scan: &mut Scan<'_>,
-        mut take: impl FnMut(&mut Self, &Walked),
+        mut take: impl FnMut(&mut Self, &VerifiedFrame),
     ) -> Result<Vec<Gap>, LogError> {
         let mut last = Vec::new();
         while let Some(piece) = scan.next_piece().map_err(|source| failed(&found.path, "walk", source))? {
@@ -174,7 +178,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// Counts a frame above the durable mark.
-    pub(crate) fn keep_frame(&mut self, walked: &Walked) {
+    pub(crate) fn keep_frame(&mut self, walked: &VerifiedFrame) {
         let bytes = u64::from(walked.header.frame_len);
         self.core.tally.walked(bytes);
         self.report.keep_frame(bytes);
@@ -193,11 +197,11 @@ impl<'a> Recovery<'a> {
             Ok(sealed) => Ok(Some(sealed)),
             Err(FooterFault::UnknownFormat { found: format }) => {
                 let position = Position(found.len.saturating_sub(wide(FOOTER_BYTES)));
-                self.judge(path, position, place, Seen::NewerFormat);
+                self.judge(path, position, place, Observation::NewerFormat);
                 Err(LogError::UnknownFormat { path: path.clone(), position, found: format })
             }
             Err(FooterFault::Absent | FooterFault::Bad) => {
-                self.judge(path, Position(found.len), place, Seen::NoFooter);
+                self.judge(path, Position(found.len), place, Observation::NoFooter);
                 Ok(None)
             }
         }
@@ -224,7 +228,9 @@ impl<'a> Recovery<'a> {
         if from < to && needed.is_empty() {
             return;
         }
-        if self.judge(path, Position::ZERO, MarkSide::BelowMark, Seen::Missing) == RecoveryAction::Corrupt {
+        if self.judge(path, Position::ZERO, MarkSide::BelowMark, Observation::Missing)
+            == RecoveryAction::Corrupt
+        {
             self.mark(from, to);
         }
     }
@@ -345,8 +351,8 @@ impl<'a> Recovery<'a> {
     /// Returns the recovered log. If it cannot be opened, its findings are reported all the same.
     pub(crate) fn finish(
         mut self,
-        done: Result<(Standing, Option<Active>), LogError>,
-    ) -> Result<Recovered, LogError> {
+        done: Result<(RecoveredState, Option<ActiveSegment>), LogError>,
+    ) -> Result<RecoveredLog, LogError> {
         let (standing, active) = match done {
             Ok(done) => done,
             Err(error) => {
@@ -360,7 +366,7 @@ impl<'a> Recovery<'a> {
         self.unread.forget_below(standing.start);
         self.sum_up();
         let Self { segments, damage, report, trimmed, replay, .. } = self;
-        Ok(Recovered { standing, segments, active, replay, damage, report, trimmed })
+        Ok(RecoveredLog { standing, segments, active, replay, damage, report, trimmed })
     }
 }
 

@@ -1,28 +1,35 @@
-//! Recovery under consensus. The checkpoint is the durable mark, and the raft log restores
-//! everything that is cut. If it only refers to frames above the mark, the owner pins them, and recovery fails
-//! rather than cut one.
+//! Recovers the log of a replica, from its checkpoint.
+//!
+//! A replica does not sync its segments at each append, so a crash can tear everything above the checkpoint.
+//! The log end in the checkpoint is therefore the durable mark: only the data below it is known to be synced.
+//! Recovery keeps the valid frames (stored batches) above the mark, and cuts from the first invalid byte on.
+//! Applying the raft log again restores what was cut.
+//!
+//! There is one exception. The raft log may only refer to a frame instead of storing its batch
+//! (`crate::log::writing::ahead`). The raft log cannot restore such a frame. So the caller pins these frames,
+//! that is, names them to the engine in advance, and recovery fails rather than cut a pinned frame.
 
 use std::io;
 use std::path::Path;
 
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 
-use super::actions::{OwnSegment, Recovered, Recovery, Standing, failed};
-use super::files::{Examined, Listed, missing_path, next_of};
+use super::actions::{OwnSegment, RecoveredLog, RecoveredState, Recovery, failed};
+use super::files::{FileVerdict, ListedFile, missing_path, next_of};
 use super::report::Phase;
 use crate::checkpoint::LogState;
 use crate::classifier::scan::Scan;
-use crate::classifier::table::{MarkSide, RecoveryAction, Seen};
+use crate::classifier::table::{MarkSide, Observation, RecoveryAction};
 use crate::classifier::{Context, DurableMark};
 use crate::core::Core;
 use crate::locks::Arc;
 use crate::log::error::LogError;
 use crate::log::segments::SegmentFacts;
-use crate::log::writing::replay::Kept;
-use crate::log::writing::writer::Active;
+use crate::log::writing::replay::KeptFrame;
+use crate::log::writing::writer::ActiveSegment;
 use crate::segment::header::FIRST_FRAME;
 use crate::segment::state::SegmentState;
-use crate::segment::walk::Expected;
+use crate::segment::walk::Continuation;
 use crate::storage::io_errors::{is_full, is_refusal};
 use crate::storage::salvage::BLOCK;
 use crate::storage::{File as _, OpenMode, Position};
@@ -35,43 +42,48 @@ pub(crate) fn recover_under_consensus(
     core: &Arc<Core>,
     id: LogId,
     state: &LogState,
-) -> Result<Recovered, LogError> {
+) -> Result<RecoveredLog, LogError> {
     let mut recovery = Recovery::new(core, id);
     let done = recovery.at_checkpoint(state);
     recovery.finish(done)
 }
 
 impl Recovery<'_> {
-    fn at_checkpoint(&mut self, state: &LogState) -> Result<(Standing, Option<Active>), LogError> {
+    fn at_checkpoint(
+        &mut self,
+        state: &LogState,
+    ) -> Result<(RecoveredState, Option<ActiveSegment>), LogError> {
         let has_active = state.active_position > Position::ZERO;
         let sealed_end = if has_active { state.active_base } else { state.end };
         let mark = if has_active { state.active_base.plus(1) } else { state.end };
         let files = self.list(mark)?;
-        let (sealed, rest): (Vec<Listed>, Vec<Listed>) =
+        let (sealed, rest): (Vec<ListedFile>, Vec<ListedFile>) =
             files.into_iter().partition(|listed| listed.base < sealed_end);
         self.below_the_mark(&sealed, state, sealed_end);
 
         self.stopwatch.enter(Phase::Walk);
         let mut rest = rest.into_iter().peekable();
-        let here = |listed: &Listed| has_active && listed.base == state.active_base;
+        let here = |listed: &ListedFile| has_active && listed.base == state.active_base;
         let mut active = None;
-        let mut going = Some(Expected { offset: state.end, chain: state.chain });
+        let mut going = Some(Continuation { offset: state.end, chain: state.chain });
 
         if has_active {
             let listed = rest.next_if(here);
             let examined = listed.as_ref().map(|listed| self.examine(listed)).transpose()?;
             match examined {
-                Some(Examined::Found(found)) if self.ends_in_bad_block(&found, state.active_position)? => {
+                Some(FileVerdict::Found(found))
+                    if self.ends_in_bad_block(&found, state.active_position)? =>
+                {
                     self.leave_unread(state, Offset(state.end.get().saturating_sub(1)));
                 }
-                Some(Examined::Found(found)) => {
+                Some(FileVerdict::Found(found)) => {
                     (active, going) = self.take_active(&found, state)?;
                 }
-                Some(Examined::Unread) => {
+                Some(FileVerdict::Unread) => {
                     self.may_leave(state)?;
                     self.leave_unread(state, state.active_base);
                 }
-                Some(Examined::Gone) | None => {
+                Some(FileVerdict::Gone) | None => {
                     let path = missing_path(&self.core.log_dir(self.id), state.active_base);
                     self.lost(&path, state.active_base, state.end);
                 }
@@ -99,7 +111,7 @@ impl Recovery<'_> {
             self.sync_kept_dir()?;
         }
 
-        let standing = Standing {
+        let standing = RecoveredState {
             start: state.start,
             end: state.end,
             chain: state.chain,
@@ -111,7 +123,7 @@ impl Recovery<'_> {
 
     /// Segments that end below the checkpoint. Only their names are used now; their content is
     /// checked on first use.
-    fn below_the_mark(&mut self, files: &[Listed], state: &LogState, end: Offset) {
+    fn below_the_mark(&mut self, files: &[ListedFile], state: &LogState, end: Offset) {
         let mut cursor = state.start;
         for (at, listed) in files.iter().enumerate() {
             let next = next_of(files, at, end);
@@ -155,7 +167,7 @@ impl Recovery<'_> {
         }
 
         let place = MarkSide::BelowMark;
-        let seen = Seen::Unreadable;
+        let seen = Observation::Unreadable;
         Ok(self.judge_with(&found.path, last, place, seen, Some(said)) == RecoveryAction::Unread)
     }
 
@@ -196,10 +208,10 @@ impl Recovery<'_> {
         &mut self,
         found: &OwnSegment,
         state: &LogState,
-    ) -> Result<(Option<Active>, Option<Expected>), LogError> {
-        let at_mark = Expected { offset: state.end, chain: state.chain };
+    ) -> Result<(Option<ActiveSegment>, Option<Continuation>), LogError> {
+        let at_mark = Continuation { offset: state.end, chain: state.chain };
         if found.header.is_none() && found.len > 0 {
-            self.judge(&found.path, Position::ZERO, MarkSide::BelowMark, Seen::BrokenHeader);
+            self.judge(&found.path, Position::ZERO, MarkSide::BelowMark, Observation::BrokenHeader);
         }
         if found.len < state.active_position.get() {
             let context = Context {
@@ -220,7 +232,7 @@ impl Recovery<'_> {
         let goes_on = self.walk_above(found, state.active_position, at_mark)?;
         let known = SegmentFacts::known(SegmentState::Active, state.end, state.active_position, None);
         let segment = self.segments.add(found.base, known);
-        let active = Active {
+        let active = ActiveSegment {
             segment,
             file: self.core.writer_file(self.segments.dir(), found.base),
             position: state.active_position,
@@ -232,16 +244,20 @@ impl Recovery<'_> {
     }
 
     /// Takes a segment above the checkpoint, which must continue the log at `expected`.
-    fn take_above(&mut self, listed: &Listed, expected: Expected) -> Result<Option<Expected>, LogError> {
+    fn take_above(
+        &mut self,
+        listed: &ListedFile,
+        expected: Continuation,
+    ) -> Result<Option<Continuation>, LogError> {
         if listed.base != expected.offset {
             self.beyond(listed)?;
             return Ok(None);
         }
 
         let found = match self.examine(listed)? {
-            Examined::Found(found) => found,
-            Examined::Gone => return Ok(None),
-            Examined::Unread => {
+            FileVerdict::Found(found) => found,
+            FileVerdict::Gone => return Ok(None),
+            FileVerdict::Unread => {
                 self.may_cut(&listed.path, listed.base, Position::ZERO)?;
                 self.quarantine(&listed.path, "it cannot be read; the raft log restores it")?;
                 return Ok(None);
@@ -249,9 +265,9 @@ impl Recovery<'_> {
         };
 
         let seen = match &found.header {
-            None => Seen::BrokenHeader,
-            Some(header) if header.chain_start != expected.chain => Seen::OtherHistory,
-            Some(_) => Seen::Valid,
+            None => Observation::BrokenHeader,
+            Some(header) if header.chain_start != expected.chain => Observation::OtherHistory,
+            Some(_) => Observation::Valid,
         };
 
         if self.judge(&found.path, Position::ZERO, MarkSide::AboveMark, seen) != RecoveryAction::Intact {
@@ -278,15 +294,15 @@ impl Recovery<'_> {
         &mut self,
         found: &OwnSegment,
         from: Position,
-        expected: Expected,
-    ) -> Result<Option<Expected>, LogError> {
+        expected: Continuation,
+    ) -> Result<Option<Continuation>, LogError> {
         let footer = self.sealed(found, MarkSide::AboveMark)?.map(|(footer, _)| footer);
         let footer = footer.filter(|footer| footer.index_position >= from);
         let mut scan = Scan::behind_checkpoint(found.file.as_ref(), self.tag, from, expected, footer)
             .map_err(|source| failed(&found.path, "walk", source))?;
         let gaps = self.read_frames(found, &mut scan, |recovery, walked| {
             recovery.keep_frame(walked);
-            recovery.replay.keep(Kept {
+            recovery.replay.keep(KeptFrame {
                 base: found.base,
                 position: walked.position,
                 raft_index: walked.header.raft_index,
@@ -301,7 +317,7 @@ impl Recovery<'_> {
         let (summary, _) = scan.finish();
         let Some(gap) = gaps.first() else {
             self.sync_kept(found, from, Position(found.len))?;
-            return Ok(Some(Expected { offset: summary.end, chain: summary.chain }));
+            return Ok(Some(Continuation { offset: summary.end, chain: summary.chain }));
         };
         self.may_cut(&found.path, found.base, Position(gap.bytes.start))?;
         self.cut(found, Position(gap.bytes.start))?;
@@ -318,9 +334,9 @@ impl Recovery<'_> {
     }
 
     /// Moves a segment after a cut to quarantine. The raft log restores it.
-    fn beyond(&mut self, listed: &Listed) -> Result<(), LogError> {
+    fn beyond(&mut self, listed: &ListedFile) -> Result<(), LogError> {
         self.may_cut(&listed.path, listed.base, Position::ZERO)?;
-        let seen = Seen::BeyondCut;
+        let seen = Observation::BeyondCut;
         if self.judge(&listed.path, Position::ZERO, MarkSide::AboveMark, seen) == RecoveryAction::Quarantine {
             self.quarantine(&listed.path, "it follows bytes that were cut; the raft log restores it")?;
         }

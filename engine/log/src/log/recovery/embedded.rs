@@ -1,61 +1,70 @@
-//! Recovery of an embedded log. Its frames are the durable copy, and they record up to which
-//! position the file was synced.
+//! Recovers an embedded log (a log in a user's own program, without raft).
 //!
-//! 1. A segment that has a successor was sealed first, so only its footer is read.
-//! 2. The last segment is read from its first frame. If bytes do not verify, the frames after them
-//!    are searched for evidence: a `synced_to` above these bytes proves that they were durable
-//!    once. Then they are corruption, their range is marked as damaged, and reading continues.
-//!    Without such evidence they are a torn tail, which is copied to quarantine and cut.
+//! An embedded log has no raft log that could restore what recovery cuts. So recovery must find out from the
+//! file itself whether invalid bytes were ever durable. For this purpose, each frame (stored batch) records
+//! up to which position the file was synced (`synced_to`).
+//!
+//! 1. A segment that has a successor was completed and synced first. Recovery reads the header and the footer
+//!    of the second-last segment. Older segments are checked when they are first used.
+//! 2. The last segment is read from its first frame. If bytes do not verify, the frames after them are
+//!    searched for evidence: a `synced_to` above these bytes proves that they were durable once. Then they
+//!    are corruption, their range is marked as damaged, and reading continues. Without such evidence they are
+//!    a torn tail (an unsynced write that a crash left incomplete), which is copied to the quarantine
+//!    directory and cut.
 //! 3. The remaining data is synced before the log is used.
 //!
-//! A last segment with only a header marks the end of a purged log, or was just created when the
-//! process crashed. In both cases it takes the next append.
+//! A last segment with only a header marks the end of a log whose records were all removed, or was just
+//! created when the process crashed. In both cases it takes the next append.
 //!
-//! One gap remains: after a crash under load, no later frame proves that the last group of appends
-//! was synced. Damage to that group looks like a torn tail. The marker written by `BatchLog::idle`
-//! closes this gap. If the newest file is lost completely, only a trim may have recorded that the
-//! log was longer.
+//! One risk remains: after a crash under load, no later frame proves that the last group of appends was
+//! synced. Damage to that group looks like a torn tail. The marker written by `BatchLog::idle` removes this
+//! risk. If the newest file is lost completely, recovery notices that only if a checkpoint, which a trim
+//! writes, shows that the log was longer.
 
 use std::io;
 use std::path::Path;
 
 use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
 
-use super::actions::{OwnSegment, Recovered, Recovery, Standing, failed};
-use super::files::{Examined, Listed, missing_path};
+use super::actions::{OwnSegment, RecoveredLog, RecoveredState, Recovery, failed};
+use super::files::{FileVerdict, ListedFile, missing_path};
 use super::report::Phase;
 use crate::checkpoint::LogState;
 use crate::classifier::scan::Scan;
-use crate::classifier::table::{MarkSide, RecoveryAction, Seen};
+use crate::classifier::table::{MarkSide, Observation, RecoveryAction};
 use crate::classifier::{Context, DurableMark};
 use crate::core::Core;
 use crate::locks::Arc;
 use crate::log::error::LogError;
 use crate::log::segments::SegmentFacts;
-use crate::log::writing::writer::Active;
+use crate::log::writing::writer::ActiveSegment;
 use crate::segment::LogTag;
 use crate::segment::footer::{Footer, IndexEntry};
 use crate::segment::header::FIRST_FRAME;
 use crate::segment::sealed::load_sealed;
 use crate::segment::state::SegmentState;
-use crate::segment::walk::{Depth, Step, Walk, Walked};
+use crate::segment::walk::{Depth, Step, VerifiedFrame, Walk};
 use crate::storage::{File, Position};
 
 /// Opens the files of an embedded log. `known` is the state recorded by the last trim.
-pub(crate) fn recover_embedded(core: &Arc<Core>, id: LogId, known: &LogState) -> Result<Recovered, LogError> {
+pub(crate) fn recover_embedded(
+    core: &Arc<Core>,
+    id: LogId,
+    known: &LogState,
+) -> Result<RecoveredLog, LogError> {
     let mut recovery = Recovery::new(core, id);
     let done = recovery.by_its_frames(known);
     recovery.finish(done)
 }
 
 /// The last segment of a log.
-enum Last {
+enum LastSegment {
     Found(OwnSegment),
     /// The file cannot be read.
-    Unread(Listed),
+    Unread(ListedFile),
 }
 
-impl Last {
+impl LastSegment {
     const fn base(&self) -> Offset {
         match self {
             Self::Found(found) => found.base,
@@ -64,9 +73,9 @@ impl Last {
     }
 }
 
-impl Standing {
+impl RecoveredState {
     /// Continues the log with a frame.
-    fn take(&mut self, walked: &Walked) {
+    fn take(&mut self, walked: &VerifiedFrame) {
         let Some(batch) = &walked.batch else { return };
         self.append_time = self.append_time.max(walked.header.append_time);
         if self.epochs.last().is_none_or(|(epoch, _)| *epoch < batch.leader_epoch) {
@@ -76,9 +85,12 @@ impl Standing {
 }
 
 impl Recovery<'_> {
-    fn by_its_frames(&mut self, known: &LogState) -> Result<(Standing, Option<Active>), LogError> {
+    fn by_its_frames(
+        &mut self,
+        known: &LogState,
+    ) -> Result<(RecoveredState, Option<ActiveSegment>), LogError> {
         let mut files = self.list(known.end)?;
-        let mut standing = Standing {
+        let mut standing = RecoveredState {
             start: known.start,
             end: known.start,
             chain: known.chain,
@@ -91,7 +103,7 @@ impl Recovery<'_> {
         let mut alone = last.is_none();
         for (at, listed) in files.iter().enumerate() {
             let next = files.get(at + 1).map(|next| next.base);
-            let next = next.or(last.as_ref().map(Last::base)).unwrap_or(listed.base);
+            let next = next.or(last.as_ref().map(LastSegment::base)).unwrap_or(listed.base);
             if next <= known.start && self.trim(listed, next, known.start) {
                 continue;
             }
@@ -113,12 +125,12 @@ impl Recovery<'_> {
         self.stopwatch.enter(Phase::Walk);
         let active = match last {
             None => None,
-            Some(Last::Unread(listed)) => {
+            Some(LastSegment::Unread(listed)) => {
                 self.gap(listed.base, &listed.path, &mut standing);
                 self.report.read_only = Some(listed.path);
                 None
             }
-            Some(Last::Found(found)) => {
+            Some(LastSegment::Found(found)) => {
                 if self.gap(found.base, &found.path, &mut standing) {
                     chain = None;
                 }
@@ -142,16 +154,19 @@ impl Recovery<'_> {
 
     /// Removes the last segment that belongs to this log from `files` and returns it. Also returns
     /// the later files, which contain nothing of this log.
-    fn examine_last(&mut self, files: &mut Vec<Listed>) -> Result<(Option<Last>, Vec<Listed>), LogError> {
+    fn examine_last(
+        &mut self,
+        files: &mut Vec<ListedFile>,
+    ) -> Result<(Option<LastSegment>, Vec<ListedFile>), LogError> {
         let mut foreign = Vec::new();
         while let Some(mut listed) = files.pop() {
             // Without a successor there is no proof that this segment was synced.
             listed.place = MarkSide::AboveMark;
             match self.identify(&listed)? {
-                Some(Examined::Found(found)) if self.says_nothing(&found)? => self.drop_empty(&found)?,
-                Some(Examined::Found(found)) => return Ok((Some(Last::Found(found)), foreign)),
-                Some(Examined::Unread) => return Ok((Some(Last::Unread(listed)), foreign)),
-                Some(Examined::Gone) => {}
+                Some(FileVerdict::Found(found)) if self.says_nothing(&found)? => self.drop_empty(&found)?,
+                Some(FileVerdict::Found(found)) => return Ok((Some(LastSegment::Found(found)), foreign)),
+                Some(FileVerdict::Unread) => return Ok((Some(LastSegment::Unread(listed)), foreign)),
+                Some(FileVerdict::Gone) => {}
                 None => foreign.insert(0, listed),
             }
         }
@@ -164,10 +179,10 @@ impl Recovery<'_> {
     /// segment.
     fn judge_foreign(
         &mut self,
-        foreign: &[Listed],
+        foreign: &[ListedFile],
         alone: bool,
         active: bool,
-        standing: &mut Standing,
+        standing: &mut RecoveredState,
     ) -> Result<(), LogError> {
         for listed in foreign {
             if self.report.read_only.is_some() {
@@ -176,7 +191,7 @@ impl Recovery<'_> {
 
             let instead = alone || (!active && listed.base == standing.end);
             if instead
-                && self.judge(&listed.path, Position::ZERO, listed.place, Seen::Replaced)
+                && self.judge(&listed.path, Position::ZERO, listed.place, Observation::Replaced)
                     == RecoveryAction::ReadOnly
             {
                 self.gap(listed.base, &listed.path, standing);
@@ -209,7 +224,7 @@ impl Recovery<'_> {
 
     /// Handles a gap before a segment: the offsets between the end so far and `base` are lost.
     /// Returns whether there was one.
-    fn gap(&mut self, base: Offset, path: &Path, standing: &mut Standing) -> bool {
+    fn gap(&mut self, base: Offset, path: &Path, standing: &mut RecoveredState) -> bool {
         let gap = base > standing.end;
         if gap {
             self.lost(path, standing.end, base);
@@ -224,11 +239,11 @@ impl Recovery<'_> {
         found: &OwnSegment,
         known: &LogState,
         chain: Option<Chain>,
-        standing: &mut Standing,
-    ) -> Result<Option<Active>, LogError> {
+        standing: &mut RecoveredState,
+    ) -> Result<Option<ActiveSegment>, LogError> {
         if let (Some(header), Some(chain)) = (&found.header, chain)
             && header.chain_start != chain
-            && self.judge(&found.path, Position::ZERO, MarkSide::AboveMark, Seen::OtherHistory)
+            && self.judge(&found.path, Position::ZERO, MarkSide::AboveMark, Observation::OtherHistory)
                 == RecoveryAction::ReadOnly
         {
             self.report.read_only = Some(found.path.clone());
@@ -260,8 +275,8 @@ impl Recovery<'_> {
         found: &OwnSegment,
         known: &LogState,
         context: &Context,
-        standing: &mut Standing,
-    ) -> Result<Option<Active>, LogError> {
+        standing: &mut RecoveredState,
+    ) -> Result<Option<ActiveSegment>, LogError> {
         let mut scan = Scan::new(found.file.as_ref(), self.tag, context, None)
             .map_err(|source| failed(&found.path, "walk", source))?;
         let mut marked = false;
@@ -296,7 +311,7 @@ impl Recovery<'_> {
             return Ok(None);
         }
         if found.header.is_none() {
-            self.judge(&found.path, Position::ZERO, MarkSide::BelowMark, Seen::BrokenHeader);
+            self.judge(&found.path, Position::ZERO, MarkSide::BelowMark, Observation::BrokenHeader);
         }
 
         // Damage at the end that was durable once stays in the file.
@@ -314,7 +329,7 @@ impl Recovery<'_> {
         facts.synced_to = end;
         let segment = self.segments.add(found.base, facts);
         let file = self.core.writer_file(self.segments.dir(), found.base);
-        Ok(Some(Active { segment, file, position: end, header: None, prefilled_to: 0, marked }))
+        Ok(Some(ActiveSegment { segment, file, position: end, header: None, prefilled_to: 0, marked }))
     }
 
     /// Takes a sealed last segment. The next append begins a new one.
@@ -323,7 +338,7 @@ impl Recovery<'_> {
         found: &OwnSegment,
         footer: &Footer,
         index: &[IndexEntry],
-        standing: &mut Standing,
+        standing: &mut RecoveredState,
     ) -> Result<(), LogError> {
         let from = index.last().map_or(FIRST_FRAME, |entry| entry.position);
         let times = last_times(found.file.as_ref(), self.tag, from, footer.index_position)
@@ -350,7 +365,7 @@ impl Recovery<'_> {
     /// frames. The caller marks the lost range from the known end of the log.
     fn drop_empty(&mut self, found: &OwnSegment) -> Result<(), LogError> {
         if found.header.is_none() {
-            self.judge(&found.path, Position::ZERO, MarkSide::AboveMark, Seen::BrokenHeader);
+            self.judge(&found.path, Position::ZERO, MarkSide::AboveMark, Observation::BrokenHeader);
         }
         self.quarantine(&found.path, "segment without a valid frame")
     }

@@ -1,4 +1,9 @@
-//! The files of a log: which of them belong here, and those below the durable mark.
+//! Decides which files in the directory of a log are its segments, and examines the segments below the
+//! durable mark (the position up to which the log is known to be synced).
+//!
+//! The directory may also have files of other logs, or files that are no segments. Recovery moves such files
+//! to quarantine (a directory that keeps such data for the operator). It fails if another cluster or a newer
+//! release wrote a segment.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -8,9 +13,9 @@ use tidelog_wire::lengths::wide;
 
 use super::actions::{OwnSegment, Recovery, failed};
 use super::report::Phase;
-use crate::classifier::header::{HeaderSeen, examine};
+use crate::classifier::header::{HeaderObservation, examine};
 use crate::classifier::scan::Scan;
-use crate::classifier::table::{MarkSide, Mode, RecoveryAction, Seen};
+use crate::classifier::table::{MarkSide, Mode, Observation, RecoveryAction};
 use crate::classifier::{Context, DurableMark};
 use crate::locks::Arc;
 use crate::log::error::LogError;
@@ -19,7 +24,7 @@ use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::sealed::load_footer;
 use crate::segment::state::SegmentState;
 use crate::segment::summary::Summary;
-use crate::segment::walk::{Depth, Expected, Step, Walk};
+use crate::segment::walk::{Continuation, Depth, Step, Walk};
 use crate::segment::{self, read_header};
 use crate::storage::io_errors::{is_full, is_refusal};
 use crate::storage::salvage::Salvage;
@@ -27,7 +32,7 @@ use crate::storage::{EntryKind, File, OpenMode, Position};
 
 /// A file with the name of a segment. Its content was not read yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct ListedFile {
     pub(crate) base: Offset,
     pub(crate) path: PathBuf,
     pub(crate) place: MarkSide,
@@ -35,7 +40,7 @@ pub(crate) struct Listed {
 
 /// Result of examining the header of a file.
 #[derive(Debug)]
-pub(crate) enum Examined {
+pub(crate) enum FileVerdict {
     /// The file belongs here.
     Found(OwnSegment),
     /// The file cannot be read. This was judged by the table, and nothing was changed.
@@ -47,14 +52,14 @@ pub(crate) enum Examined {
 impl Recovery<'_> {
     /// Lists the segment files of the log by base offset. Moves all other entries to quarantine.
     /// Files with a base below `mark` are below the durable mark.
-    pub(crate) fn list(&mut self, mark: Offset) -> Result<Vec<Listed>, LogError> {
+    pub(crate) fn list(&mut self, mark: Offset) -> Result<Vec<ListedFile>, LogError> {
         let dir = self.core.log_dir(self.id);
         let entries = match self.core.storage.list(&dir) {
             Ok(entries) => entries,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             Err(source) => {
                 let said = Some(source.to_string());
-                self.judge_with(&dir, Position::ZERO, MarkSide::BelowMark, Seen::Unlisted, said);
+                self.judge_with(&dir, Position::ZERO, MarkSide::BelowMark, Observation::Unlisted, said);
                 return Err(failed(&dir, "list", source));
             }
         };
@@ -65,10 +70,10 @@ impl Recovery<'_> {
             match (entry.kind, segment::parse_file_name(&entry.name)) {
                 (EntryKind::File, Some(base)) => {
                     let place = if base < mark { MarkSide::BelowMark } else { MarkSide::AboveMark };
-                    listed.push(Listed { base, path, place });
+                    listed.push(ListedFile { base, path, place });
                 }
                 (EntryKind::File, None) if segment::is_temporary(&entry.name) => {
-                    let seen = Seen::Unfinished;
+                    let seen = Observation::Unfinished;
                     if self.judge(&path, Position::ZERO, MarkSide::AboveMark, seen) == RecoveryAction::Unlink
                         && let Err(error) = self.core.storage.remove(&path)
                     {
@@ -76,7 +81,7 @@ impl Recovery<'_> {
                     }
                 }
                 (EntryKind::File | EntryKind::Directory | EntryKind::Other, _) => {
-                    let seen = Seen::UnknownName;
+                    let seen = Observation::UnknownName;
                     if self.judge(&path, Position::ZERO, MarkSide::AboveMark, seen)
                         == RecoveryAction::Quarantine
                     {
@@ -102,19 +107,19 @@ impl Recovery<'_> {
 
     /// Opens a file and compares its header with its name. Moves a segment of another log to
     /// quarantine. Fails if another cluster or a newer release wrote the file.
-    pub(crate) fn examine(&mut self, listed: &Listed) -> Result<Examined, LogError> {
+    pub(crate) fn examine(&mut self, listed: &ListedFile) -> Result<FileVerdict, LogError> {
         if let Some(examined) = self.identify(listed)? {
             return Ok(examined);
         }
         self.quarantine_misplaced(listed)?;
-        Ok(Examined::Gone)
+        Ok(FileVerdict::Gone)
     }
 
     /// Moves a file to quarantine that contains nothing of this log.
-    pub(crate) fn quarantine_misplaced(&mut self, listed: &Listed) -> Result<(), LogError> {
+    pub(crate) fn quarantine_misplaced(&mut self, listed: &ListedFile) -> Result<(), LogError> {
         let path = &listed.path;
         let place = listed.place;
-        if self.judge(path, Position::ZERO, place, Seen::Misplaced) == RecoveryAction::Quarantine {
+        if self.judge(path, Position::ZERO, place, Observation::Misplaced) == RecoveryAction::Quarantine {
             self.core.open_files.close((self.id, listed.base));
             self.quarantine(path, "its header belongs to another log or base offset")?;
         }
@@ -123,7 +128,7 @@ impl Recovery<'_> {
 
     /// Like [`Recovery::examine`], but returns `None` and does nothing for a file that contains
     /// nothing of this log.
-    pub(crate) fn identify(&mut self, listed: &Listed) -> Result<Option<Examined>, LogError> {
+    pub(crate) fn identify(&mut self, listed: &ListedFile) -> Result<Option<FileVerdict>, LogError> {
         let base = listed.base;
         let path = &listed.path;
         let place = listed.place;
@@ -132,55 +137,58 @@ impl Recovery<'_> {
             Ok((file, len)) => (Arc::new(Salvage::new(file)), len),
             Err(source) if is_refusal(&source) => {
                 let said = Some(source.to_string());
-                self.judge_with(path, Position::ZERO, place, Seen::Unreadable, said);
-                return Ok(Some(Examined::Unread));
+                self.judge_with(path, Position::ZERO, place, Observation::Unreadable, said);
+                return Ok(Some(FileVerdict::Unread));
             }
             Err(source) => return Err(failed(path, "open", source)),
         };
 
-        if len == 0 && self.judge(path, Position::ZERO, place, Seen::Empty) == RecoveryAction::Quarantine {
+        if len == 0
+            && self.judge(path, Position::ZERO, place, Observation::Empty) == RecoveryAction::Quarantine
+        {
             self.quarantine(path, "empty file of a segment that was just created")?;
-            return Ok(Some(Examined::Gone));
+            return Ok(Some(FileVerdict::Gone));
         }
 
         let seen = examine(file.as_ref(), &self.context(base))
             .map_err(|source| failed(path, "read the header of", source))?;
         let (header, overwritten_to) = match seen {
-            HeaderSeen::Own(header) => (Some(header), Position::ZERO),
-            HeaderSeen::Broken(_) => (None, Position::ZERO),
-            HeaderSeen::Overwritten { first_frame, .. } | HeaderSeen::Ambiguous { first_frame, .. } => {
-                (None, first_frame)
-            }
-            HeaderSeen::Misplaced(_) => return Ok(None),
-            HeaderSeen::ForeignCluster(header) => {
-                self.judge(path, Position::ZERO, place, Seen::ForeignCluster);
+            HeaderObservation::Own(header) => (Some(header), Position::ZERO),
+            HeaderObservation::Broken(_) => (None, Position::ZERO),
+            HeaderObservation::Overwritten { first_frame, .. }
+            | HeaderObservation::Ambiguous { first_frame, .. } => (None, first_frame),
+            HeaderObservation::Misplaced(_) => return Ok(None),
+            HeaderObservation::ForeignCluster(header) => {
+                self.judge(path, Position::ZERO, place, Observation::ForeignCluster);
                 let path = path.clone();
                 let expected = self.core.identity.cluster;
                 return Err(LogError::ForeignCluster { path, expected, found: header.cluster });
             }
-            HeaderSeen::NewerFormat { found } => {
-                self.judge(path, Position(8), place, Seen::NewerFormat);
+            HeaderObservation::NewerFormat { found } => {
+                self.judge(path, Position(8), place, Observation::NewerFormat);
                 return Err(LogError::UnknownFormat { path: path.clone(), position: Position(8), found });
             }
         };
         let path = path.clone();
-        Ok(Some(Examined::Found(OwnSegment { base, path, file, len, header, overwritten_to })))
+        Ok(Some(FileVerdict::Found(OwnSegment { base, path, file, len, header, overwritten_to })))
     }
 
     /// Releases a segment that ends below the log start. Returns whether it did. Verifies the end
     /// with the footer, since a foreign file may have the next name.
-    pub(crate) fn trim(&mut self, listed: &Listed, end: Offset, start: Offset) -> bool {
+    pub(crate) fn trim(&mut self, listed: &ListedFile, end: Offset, start: Offset) -> bool {
         if self.reaches_beyond(listed, start) {
             return false;
         }
-        if self.judge(&listed.path, Position::ZERO, listed.place, Seen::Trimmed) == RecoveryAction::Unlink {
+        if self.judge(&listed.path, Position::ZERO, listed.place, Observation::Trimmed)
+            == RecoveryAction::Unlink
+        {
             self.report.trimmed += 1;
             self.trimmed.push((listed.base, end));
         }
         true
     }
 
-    fn reaches_beyond(&self, listed: &Listed, start: Offset) -> bool {
+    fn reaches_beyond(&self, listed: &ListedFile, start: Offset) -> bool {
         let Ok(file) = self.core.storage.open(&listed.path, OpenMode::Read) else { return false };
         let ours = |header: &SegmentHeader| header.log == self.id && header.base == listed.base;
         let header = read_header(file.as_ref()).ok().flatten();
@@ -193,19 +201,19 @@ impl Recovery<'_> {
     /// at its end, if known.
     pub(crate) fn take_sealed(
         &mut self,
-        listed: &Listed,
+        listed: &ListedFile,
         next: Offset,
         chain_start: Option<Chain>,
     ) -> Result<Option<Chain>, LogError> {
         let before = self.stopwatch.enter(Phase::Below);
         let taken = match self.examine(listed)? {
-            Examined::Found(found) => self.take_examined(&found, next, chain_start),
-            Examined::Unread => {
+            FileVerdict::Found(found) => self.take_examined(&found, next, chain_start),
+            FileVerdict::Unread => {
                 self.mark_unread(listed.base, next);
                 self.segments.add(listed.base, sealed(next, FIRST_FRAME));
                 Ok(None)
             }
-            Examined::Gone => {
+            FileVerdict::Gone => {
                 self.lost(&listed.path, listed.base, next);
                 Ok(None)
             }
@@ -226,8 +234,10 @@ impl Recovery<'_> {
         let verdict = match &found.header {
             // An empty file was already judged.
             None if found.len == 0 => RecoveryAction::Corrupt,
-            None => self.judge(path, Position::ZERO, place, Seen::BrokenHeader),
-            Some(header) if is_other(header) => self.judge(path, Position::ZERO, place, Seen::OtherHistory),
+            None => self.judge(path, Position::ZERO, place, Observation::BrokenHeader),
+            Some(header) if is_other(header) => {
+                self.judge(path, Position::ZERO, place, Observation::OtherHistory)
+            }
             Some(_) => RecoveryAction::Intact,
         };
 
@@ -258,11 +268,13 @@ impl Recovery<'_> {
         let mut facts = sealed(end.min(next), position);
         facts.max_timestamp = Some(footer.max_timestamp);
         self.segments.add(found.base, facts);
-        if end < next && self.judge(path, position, place, Seen::FooterShort) == RecoveryAction::Corrupt {
+        if end < next
+            && self.judge(path, position, place, Observation::FooterShort) == RecoveryAction::Corrupt
+        {
             self.mark(end, next);
         }
         if end > next {
-            self.judge(path, position, place, Seen::FooterContradicts);
+            self.judge(path, position, place, Observation::FooterContradicts);
         }
         Ok((end == next).then_some(footer.chain_end))
     }
@@ -295,7 +307,7 @@ impl Recovery<'_> {
 
         self.segments.add(found.base, sealed(next, Position(found.len)));
         if summary.end > next {
-            self.judge(path, summary.end_position, MarkSide::BelowMark, Seen::FooterContradicts);
+            self.judge(path, summary.end_position, MarkSide::BelowMark, Observation::FooterContradicts);
         }
         Ok(None)
     }
@@ -318,7 +330,7 @@ impl Recovery<'_> {
     fn summary_up_to(&self, found: &OwnSegment, end: Offset) -> io::Result<Option<Summary>> {
         // The digest of a compacted file covers all of its frames.
         let Some(header) = found.header.filter(|header| header.digest.is_none()) else { return Ok(None) };
-        let begin = Expected { offset: header.base, chain: header.chain_start };
+        let begin = Continuation { offset: header.base, chain: header.chain_start };
         let mut walk =
             Walk::new(found.file.as_ref(), self.tag, Depth::Full, FIRST_FRAME, found.len, Some(begin));
         let mut summary = Summary::new(begin.offset, begin.chain);
@@ -379,7 +391,7 @@ const fn sealed(end: Offset, end_position: Position) -> SegmentFacts {
 }
 
 /// End offset of a file: the base of the next file, or the end of the log.
-pub(crate) fn next_of(files: &[Listed], at: usize, end: Offset) -> Offset {
+pub(crate) fn next_of(files: &[ListedFile], at: usize, end: Offset) -> Offset {
     files.get(at + 1).map_or(end, |next| next.base.min(end))
 }
 

@@ -1,8 +1,11 @@
-//! The findings and actions of the recovery of one log. Used for logging, metrics, tests and the
-//! report file.
+//! The report of the recovery of one log: what it found, and what it did.
 //!
-//! Every byte that recovery changes is counted: `bytes before + sealed_bytes = bytes after +
-//! zero_bytes + quarantined_bytes`.
+//! An operator must be able to see each change that recovery has made. Log messages, metrics, tests and the
+//! report file all use this report.
+//!
+//! Every byte that recovery adds or removes is counted. `sealed_bytes` are rewritten indexes and footers,
+//! `zero_bytes` are zeros that were cut off, and `quarantined_bytes` were moved to the quarantine directory:
+//! `bytes before + sealed_bytes = bytes after + zero_bytes + quarantined_bytes`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +15,7 @@ use std::sync::Arc;
 
 use tidelog_wire::ids::{LogId, Offset, RaftIndex};
 
-use crate::classifier::table::{MarkSide, RecoveryAction, Row, Seen};
+use crate::classifier::table::{MarkSide, Observation, RecoveryAction, Row};
 use crate::clock::{Clock, micros};
 use crate::storage::Position;
 
@@ -29,7 +32,7 @@ pub struct Finding {
     /// The side of the durable mark.
     pub place: MarkSide,
     /// What was observed.
-    pub seen: Seen,
+    pub seen: Observation,
     /// The action taken.
     pub verdict: RecoveryAction,
     /// Name of the row in the decision table.
@@ -77,9 +80,9 @@ impl Phase {
 
 /// Microseconds spent in each phase. All zero if the engine has no clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Took(pub BTreeMap<Phase, u64>);
+pub struct PhaseTimes(pub BTreeMap<Phase, u64>);
 
-impl Took {
+impl PhaseTimes {
     /// Sum of all phases in microseconds.
     #[must_use]
     pub fn total_us(&self) -> u64 {
@@ -132,7 +135,7 @@ pub struct LogRecovery {
     /// Number of findings beyond [`FINDINGS_MAX`].
     pub findings_left_out: u64,
     /// Duration.
-    pub took: Took,
+    pub took: PhaseTimes,
 }
 
 impl LogRecovery {
@@ -231,7 +234,7 @@ impl LogRecovery {
 /// One line for the log of the process.
 impl fmt::Display for LogRecovery {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "log {}: {} frames kept", self.log, self.kept_frames)?;
+        write!(out, "log of {:#}: {} frames kept", self.log, self.kept_frames)?;
         let counts = [
             (self.cut_bytes, "bytes cut"),
             (self.quarantined_bytes, "bytes moved to quarantine"),
@@ -263,13 +266,13 @@ pub(crate) struct Stopwatch {
     clock: Option<Arc<dyn Clock>>,
     phase: Phase,
     since: u64,
-    took: Took,
+    took: PhaseTimes,
 }
 
 impl Stopwatch {
     pub(crate) fn new(clock: Option<Arc<dyn Clock>>) -> Self {
         let since = micros(clock.as_deref());
-        Self { clock, phase: Phase::List, since, took: Took::default() }
+        Self { clock, phase: Phase::List, since, took: PhaseTimes::default() }
     }
 
     /// Switches to `phase` and returns the previous one.
@@ -282,7 +285,7 @@ impl Stopwatch {
     }
 
     /// Returns the time spent in each phase.
-    pub(crate) fn stop(&mut self) -> Took {
+    pub(crate) fn stop(&mut self) -> PhaseTimes {
         let phase = self.phase;
         self.enter(phase);
         std::mem::take(&mut self.took)

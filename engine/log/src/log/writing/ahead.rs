@@ -1,15 +1,23 @@
-//! Frames that are written before their entries are committed, so that the raft log need not store their batches.
+//! Writes frames (stored batches) to their segment before their raft entries are committed.
 //!
-//! 1. [`LogWriter::write_ahead`] writes the frames behind the end of the log. Readers and checkpoints do not see them.
-//! 2. The owner syncs the log, and then stores in its raft log where the batches are ([`BatchPlace`]).
-//! 3. An append finds its frame, and only makes it visible. If another leader has replaced the entry, the frame is cut.
+//! A replica normally writes each batch twice: to the raft log, and after the commit to a segment. For large
+//! batches that costs much disk bandwidth. So the replica can write the frame ahead, and store only a
+//! reference to it in the raft log (`docs/design/write-once.md`):
 //!
-//! **The file stays as long as a start may need it.** Frames are written ahead only if the newest checkpoint has the
-//! log, and no segment since that checkpoint was removed. So recovery reaches them without a gap. From step 2 on, the
-//! engine deletes none of these files ([`Engine::keep_referred`](crate::replica::Engine::keep_referred)). It compacts only
-//! segments that both checkpoints have as sealed.
+//! 1. [`LogWriter::write_ahead`] writes the frames behind the end of the log. Readers and checkpoints do not
+//!    see them.
+//! 2. The replica syncs the log, and then stores in its raft log where the batches are ([`BatchPlace`]).
+//! 3. After the commit, the append finds its frame, and only makes it visible. If another leader has replaced
+//!    the entry, the frame is cut.
 //!
-//! After a restart these frames are like all others above the checkpoint (`super::replay`).
+//! **The segment is now the only copy of the batch, so its file stays as long as a restart may need it.**
+//! Frames are written ahead only if the newest checkpoint has the log, and no segment since that checkpoint
+//! was removed. So recovery, which reads on from the checkpoint, reaches these frames without a gap. From
+//! step 2 on, the engine deletes none of these files
+//! ([`Engine::keep_referred`](crate::replica::Engine::keep_referred)). It compacts only segments that were
+//! already complete at both kept checkpoints.
+//!
+//! After a restart these frames are like all other frames above the checkpoint (`super::replay`).
 //!
 //! Not here: which batches are certain to be appended (`state`).
 
@@ -22,7 +30,7 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, RaftIndex};
 use tidelog_wire::lengths::{narrow, wide};
 
-use super::plan::{self, HEAD_BYTES, Planned, WritePoint};
+use super::plan::{self, HEAD_BYTES, PlannedFrame, WritePoint};
 use super::writer::LogWriter;
 use crate::invariants::{LogInvariant, check};
 use crate::locks::Arc;
@@ -33,7 +41,8 @@ use crate::segment::file_name;
 use crate::segment::frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::storage::{OpenMode, Position, Storage};
 
-/// Where a segment has a batch, without the first 21 bytes that an append changes.
+/// Where a batch is stored in a segment. A read from there skips the first 21 bytes of the batch, which the
+/// append has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchPlace {
     log: LogId,
@@ -81,7 +90,7 @@ impl BatchPlace {
 /// A frame behind the end of the log.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameAhead {
-    /// Its entry.
+    /// The index of the raft entry that carries its batch.
     pub raft_index: RaftIndex,
     /// The epoch of that entry's leader.
     pub leader_epoch: LeaderEpoch,
@@ -97,9 +106,10 @@ pub struct FrameAhead {
 /// How many bytes of frames a log can write ahead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpaceAhead {
-    /// These.
+    /// The log can write this many bytes ahead now.
     Now(u64),
-    /// These, after the next checkpoint. The newest one lacks the log, or ends in a segment that was removed.
+    /// The log can write this many bytes ahead after the next checkpoint. The newest checkpoint lacks the log,
+    /// or ends in a segment that was removed.
     AfterCheckpoint(u64),
     /// None: the log has no active segment, has damage or frames of an earlier run, or the disk is full.
     None,
@@ -172,11 +182,16 @@ impl LogWriter {
             planned.push(frame);
         }
 
+        debug_assert!(
+            planned.is_empty() || place.position.get() <= self.config.segment_bytes,
+            "frames that are written ahead fit into the active segment"
+        );
         if !planned.is_empty() {
             let parts = planned.iter().flat_map(|frame| [frame.head.as_slice(), &frame.rest]);
             self.put(begin.position, &parts.collect::<Vec<_>>())?;
             self.note_unsynced();
             self.ahead.extend(frames);
+            self.assert_ahead_follows_end();
         }
         Ok(())
     }
@@ -200,8 +215,8 @@ impl LogWriter {
 
     /// Returns how many of the first `planned` frames were written ahead, and takes them off the list. Cuts the
     /// frames that differ.
-    pub(super) fn take_ahead(&mut self, planned: &[Planned]) -> Result<usize, AppendError> {
-        let is_same = |(frame, next): &(&FrameAhead, &Planned)| frame.header == next.header.encode();
+    pub(super) fn take_ahead(&mut self, planned: &[PlannedFrame]) -> Result<usize, AppendError> {
+        let is_same = |(frame, next): &(&FrameAhead, &PlannedFrame)| frame.header == next.header.encode();
         let same = self.ahead.iter().zip(planned).take_while(is_same).count();
         if let (Some(frame), Some(next)) = (self.ahead.get(same), planned.get(same)) {
             // No leader replaces its own entries. So the raft log may still refer to this frame.
@@ -225,6 +240,20 @@ impl LogWriter {
         self.note_unsynced();
         self.ahead.truncate(kept);
         Ok(())
+    }
+
+    /// Checks in debug builds that the next append would find the oldest frame that was written ahead.
+    pub(super) fn assert_ahead_follows_end(&self) {
+        let Some(first) = self.ahead.front() else { return };
+        debug_assert!(
+            self.replay.is_empty(),
+            "no frame is written ahead while frames of an earlier run wait"
+        );
+        debug_assert_eq!(
+            self.active.as_ref().map(|active| (active.segment.base, active.position.get())),
+            Some((first.place.base, first.place.position)),
+            "the frames that were written ahead begin at the end of the active segment"
+        );
     }
 
     fn place_ahead(&self) -> WritePoint {

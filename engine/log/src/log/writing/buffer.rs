@@ -1,20 +1,24 @@
-//! The write buffer of a log: many small frames share one write call.
+//! The write buffer of a log: many small frames (stored batches) share one write call.
 //!
-//! For a small batch, a write call costs more than all other work of an append.
+//! For a small batch, a write call costs more than all other work of an append. So a log can collect its
+//! newest frames in memory:
 //!
-//! 1. The owner of the engine [allows](crate::replica::Engine::allow_write_buffers) a number of buffers. By default there is none.
-//! 2. An append copies its frames into the buffer of its log, if they fit. They are visible at once: readers see the file
-//!    followed by the buffer.
-//! 3. Every other write to the segment takes the buffer along, so the file never has a hole. The owner calls
+//! 1. The node [allows](crate::replica::Engine::allow_write_buffers) a number of buffers. By default it
+//!    allows no buffer.
+//! 2. An append copies its frames into the buffer of its log, if they fit. They are visible at once: readers
+//!    see the file followed by the buffer.
+//! 3. Every other write to the segment writes the buffer first, so the file never has a hole. The node calls
 //!    [`LogWriter::flush_buffer`] before a checkpoint, and at short intervals.
-//! 4. Before its process ends, the owner [ends](crate::replica::Engine::end_write_buffers) all buffers. The raft log may be the
-//!    reason for that end.
+//! 4. Before its process ends, the node [ends](crate::replica::Engine::end_write_buffers) all buffers. The
+//!    process may be ending because its raft log has failed, so it should not rely on the raft log for these
+//!    frames.
 //!
-//! **Why no record is lost.** A buffered frame is as little durable as one in the page cache: the raft log is its durable copy
-//! until a checkpoint. A sync does not count it, and the owner takes no checkpoint of a log with a buffer. If a write fails, the
-//! buffer stays. So readers keep their records, and the write can be repeated after a full disk.
+//! **Why no record is lost.** A buffered frame is not durable, just like a frame in the page cache: the raft
+//! log is its durable copy until a checkpoint. A sync does not cover buffered frames, and the node takes no
+//! checkpoint of a log with a buffer. If a write fails, the buffer stays. So readers keep their records, and
+//! the write can be repeated after a full disk.
 //!
-//! Not here: when buffers pay (`tidelog-node`).
+//! Not here: when buffers are worth their memory (`tidelog-node`).
 
 use std::io::{self, ErrorKind};
 use std::ops::Deref;
@@ -23,8 +27,8 @@ use std::ops::Range;
 use tidelog_wire::ids::Offset;
 use tidelog_wire::lengths::{narrow, wide};
 
-use super::plan::Planned;
-use super::writer::{Active, LogWriter};
+use super::plan::PlannedFrame;
+use super::writer::{ActiveSegment, LogWriter};
 use crate::locks::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use crate::locks::{Arc, PoisonError, RwLock};
 use crate::log::error::AppendError;
@@ -60,7 +64,7 @@ struct Frames {
 
 impl Frames {
     /// An empty buffer for frames from `next` on, if one more is allowed.
-    fn new(counts: &Arc<BufferCounts>, active: &Active, next: &Planned) -> Option<Self> {
+    fn new(counts: &Arc<BufferCounts>, active: &ActiveSegment, next: &PlannedFrame) -> Option<Self> {
         let allowed = counts.allowed.load(Ordering::Relaxed);
         let one_more = |used| (used < allowed).then_some(used + 1);
         counts.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
@@ -78,7 +82,8 @@ impl Frames {
 
 impl Drop for Frames {
     fn drop(&mut self) {
-        self.counts.used.fetch_sub(1, Ordering::Relaxed);
+        let used = self.counts.used.fetch_sub(1, Ordering::Relaxed);
+        debug_assert!(used > 0, "each write buffer was counted");
     }
 }
 
@@ -104,7 +109,7 @@ impl WriteBuffer {
     }
 
     /// Copies the next frames of the `active` segment. Returns false, and copies none, unless there is a buffer with space for all.
-    fn add(&self, counts: &Arc<BufferCounts>, active: &Active, planned: &[Planned]) -> bool {
+    fn add(&self, counts: &Arc<BufferCounts>, active: &ActiveSegment, planned: &[PlannedFrame]) -> bool {
         let (Some(first), Some(last)) = (planned.first(), planned.last()) else { return false };
         let bytes = narrow(last.end().get() - first.position.get());
         let mut frames = self.0.write().unwrap_or_else(PoisonError::into_inner);
@@ -130,6 +135,7 @@ impl WriteBuffer {
             frames.bytes.extend_from_slice(&frame.rest);
         }
 
+        debug_assert_eq!(frames.end(), last.end(), "the buffer has each byte of the frames");
         counts.copied_bytes.fetch_add(wide(bytes), Ordering::Relaxed);
         true
     }
@@ -153,7 +159,7 @@ impl LogWriter {
     }
 
     /// Copies the next frames into the buffer, if that is allowed. Otherwise returns false.
-    pub(super) fn buffer(&self, planned: &[Planned]) -> bool {
+    pub(super) fn buffer(&self, planned: &[PlannedFrame]) -> bool {
         let core = &self.shared.core;
         // On a full disk, each append must find out whether its frames fit.
         let active = self.active.as_ref().filter(|active| active.header.is_none() && core.reserve.holds());

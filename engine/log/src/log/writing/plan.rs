@@ -1,11 +1,15 @@
-//! Builds the frame of a batch. Everything is computed before a byte is written.
+//! Builds the frame of a batch in memory. The frame is the batch as a segment stores it: with its offsets,
+//! and behind a header with the chain (the running hash of the log's history).
+//!
+//! The writer needs the whole frame before it writes a byte. It can then compare the frame with a frame that
+//! the file already has, and a failed write leaves the state of the log unchanged.
 
 use bytes::Bytes;
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{Chain, Offset, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::wide;
 
-use crate::log::{AppendStamp, Appended};
+use crate::log::{AppendStamp, AppendedBatch};
 use crate::segment::frame::{
     APPENDED, COMPACTED, FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES, chain_after,
 };
@@ -19,7 +23,7 @@ pub(crate) const HEAD_BYTES: usize = FRAME_HEADER_BYTES + PREFIX_BYTES;
 
 /// A frame that is ready to be written at its position.
 #[derive(Clone, Debug)]
-pub(crate) struct Planned {
+pub(crate) struct PlannedFrame {
     pub(crate) position: Position,
     pub(crate) header: FrameHeader,
     /// Frame header and the first bytes of the batch.
@@ -27,11 +31,11 @@ pub(crate) struct Planned {
     /// The rest of the batch, shared with the received buffer.
     pub(crate) rest: Bytes,
     pub(crate) batch: BatchFacts,
-    pub(crate) appended: Appended,
+    pub(crate) appended: AppendedBatch,
     pub(crate) step: Option<TransactionStep>,
 }
 
-impl Planned {
+impl PlannedFrame {
     pub(crate) fn end(&self) -> Position {
         self.header.end(self.position)
     }
@@ -50,7 +54,7 @@ pub(crate) struct WritePoint {
 
 impl WritePoint {
     /// Moves behind `frame`.
-    pub(crate) fn advance(&mut self, frame: &Planned) {
+    pub(crate) fn advance(&mut self, frame: &PlannedFrame) {
         self.position = frame.end();
         self.end = frame.batch.end();
         self.chain = frame.header.chain;
@@ -64,7 +68,7 @@ pub(crate) fn frame_bytes(batch: &Batch) -> u64 {
 }
 
 /// Builds the frame of `batch` at `place`.
-pub(crate) fn frame(place: &WritePoint, batch: &Batch, stamp: &AppendStamp) -> Planned {
+pub(crate) fn frame(place: &WritePoint, batch: &Batch, stamp: &AppendStamp) -> PlannedFrame {
     let append_time = stamp.append_time.max(place.append_time);
     let (prefix, rest) = batch.stamped(place.end, stamp.leader_epoch);
     let computed = || chain_after(place.chain, place.end, &[batch.chain_input()]);
@@ -92,9 +96,9 @@ pub(crate) fn frame(place: &WritePoint, batch: &Batch, stamp: &AppendStamp) -> P
         leader_epoch: stamp.leader_epoch,
         ..BatchFacts::of(batch.header())
     };
-    let appended = Appended { base_offset: place.end, last_offset: stored.last(), chain, append_time };
+    let appended = AppendedBatch { base_offset: place.end, last_offset: stored.last(), chain, append_time };
     let step = TransactionStep::of(batch.header(), batch.bytes());
-    Planned { position: place.position, header, head, rest, batch: stored, appended, step }
+    PlannedFrame { position: place.position, header, head, rest, batch: stored, appended, step }
 }
 
 /// Builds a marker at `place`. It has no batch and records that everything before it is durable.

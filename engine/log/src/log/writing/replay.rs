@@ -1,9 +1,14 @@
-//! Frames of an earlier run above the checkpoint. They are compared when their entries are applied
-//! again.
+//! Compares the frames (stored batches) that a restart has found above the checkpoint with the raft entries
+//! that are applied again.
 //!
-//! Recovery has verified the checksums, offsets and chain of each frame. The chain covers the whole
-//! history. If the headers, including the raft index, are equal byte for byte, the batches are
-//! equal too.
+//! After a restart, a replica applies all entries since its checkpoint again, although most of their frames
+//! are still in the segments. The writer does not write such a frame again. It compares the old frame with
+//! the new frame, and keeps it if both are equal. From the first difference on, the old frames are copied to
+//! quarantine (a directory that keeps such data for the operator) and cut.
+//!
+//! Comparing the frame headers is enough. Recovery has verified the checksums, offsets and chain of each
+//! frame, and the chain is a running hash of the whole history of the log. So if the headers, including the
+//! raft index, are equal byte for byte, the batches are equal too.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::ErrorKind;
@@ -11,12 +16,12 @@ use std::io::ErrorKind;
 use tidelog_wire::ids::{LeaderEpoch, Offset, RaftIndex};
 use tidelog_wire::lengths::wide;
 
-use super::plan::Planned;
+use super::plan::PlannedFrame;
 use crate::locks::Arc;
 use crate::log::error::{AppendError, OutOfHandles};
 use crate::log::recovery::report::LogRecovery;
 use crate::log::segments::Segment;
-use crate::log::shared::LogShared;
+use crate::log::shared::SharedLog;
 use crate::segment;
 use crate::segment::frame::FRAME_HEADER_BYTES;
 use crate::storage::io_errors::is_out_of_handles;
@@ -24,7 +29,7 @@ use crate::storage::{File, Position};
 
 /// A verified frame whose entry was not applied again yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct KeptFrame {
     pub(crate) base: Offset,
     pub(crate) position: Position,
     pub(crate) raft_index: RaftIndex,
@@ -36,14 +41,18 @@ pub(crate) struct Kept {
 /// The frames that recovery kept above the checkpoint.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replay {
-    frames: VecDeque<Kept>,
+    frames: VecDeque<KeptFrame>,
     files: BTreeSet<Offset>,
     /// Number of equal frames since the last report.
     same: u64,
 }
 
 impl Replay {
-    pub(crate) fn keep(&mut self, kept: Kept) {
+    pub(crate) fn keep(&mut self, kept: KeptFrame) {
+        debug_assert!(
+            self.frames.back().is_none_or(|last| (last.base, last.position) < (kept.base, kept.position)),
+            "recovery keeps the frames in the order of the log"
+        );
         self.files.insert(kept.base);
         self.frames.push_back(kept);
     }
@@ -67,14 +76,14 @@ impl Replay {
     /// Whether the next kept frame is in the segment `base`, and of a leader before the one with this `epoch`. Epochs up to
     /// `epoch_base` are those of copies.
     pub(crate) fn is_outdated(&self, base: Offset, epoch_base: i32, epoch: LeaderEpoch) -> bool {
-        let is_earlier = |kept: &Kept| {
+        let is_earlier = |kept: &KeptFrame| {
             kept.leader_epoch.is_some_and(|written| written.get() > epoch_base && written < epoch)
         };
         self.frames.front().is_some_and(|kept| kept.base == base && is_earlier(kept))
     }
 
     /// Whether the next kept frame equals `planned`. If so, it is removed from the list.
-    pub(crate) fn matches(&mut self, base: Offset, planned: &Planned) -> bool {
+    pub(crate) fn matches(&mut self, base: Offset, planned: &PlannedFrame) -> bool {
         let same = self.frames.front().is_some_and(|kept| {
             kept.base == base && kept.position == planned.position && kept.header == planned.header.encode()
         });
@@ -86,7 +95,7 @@ impl Replay {
     }
 
     /// Reports the compared frames once none is left.
-    pub(crate) fn settle(&mut self, log: &LogShared) {
+    pub(crate) fn settle(&mut self, log: &SharedLog) {
         if self.frames.is_empty() && self.same > 0 {
             let mut late = LogRecovery::new(log.id);
             late.replayed_frames = std::mem::take(&mut self.same);
@@ -98,7 +107,7 @@ impl Replay {
     /// differ from them.
     pub(crate) fn cut(
         &mut self,
-        log: &LogShared,
+        log: &SharedLog,
         active: Option<(Arc<Segment>, Arc<dyn File>)>,
         position: Position,
     ) -> Result<(), AppendError> {

@@ -1,10 +1,16 @@
-//! The end of a segment: preallocated zeros, markers, and sealing.
+//! Writes what follows the last batch of a segment:
+//! - **The seal.** A full segment gets its index and its footer, so that readers need not scan it. If one of
+//!   its batches cannot be verified at that moment, the segment ends without them, and is sealed later.
+//! - **Zeros.** An embedded log (a log in a user's own program, without raft) preallocates zeros, so that a
+//!   sync need not write the length of the file.
+//! - **A marker.** An idle embedded log writes a frame header without a batch, which proves to recovery that
+//!   all earlier batches were synced.
 //!
-//! All three depend only on the frames, so each can be repeated after any crash.
+//! All three can be computed from the stored batches, so each can be written again after any crash.
 //!
-//! A purge of an embedded log removes every frame. It therefore creates the next segment at once,
-//! with only a header. The files of the log then always record its end, even if the checkpoints are
-//! lost (`crate::embedded::starts`).
+//! A purge removes every record of a log. An embedded log then creates the next segment at once, with only a
+//! header. The files of the log then always record its end, even if the checkpoints are lost
+//! (`crate::embedded::starts`).
 
 use std::io;
 use std::path::Path;
@@ -13,17 +19,17 @@ use tidelog_wire::ids::{Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
 use super::plan;
-use super::writer::{Active, LogWriter};
+use super::writer::{ActiveSegment, LogWriter};
 use crate::classifier::table::Mode;
 use crate::locks::Arc;
 use crate::log::error::{AppendError, OutOfHandles};
-use crate::log::reading::watch::Visible;
+use crate::log::reading::watch::Visibility;
 use crate::segment;
 use crate::segment::frame::FRAME_HEADER_BYTES;
 use crate::segment::header::FIRST_FRAME;
 use crate::segment::state::SegmentState;
 use crate::segment::summary::Summary;
-use crate::segment::walk::Expected;
+use crate::segment::walk::Continuation;
 use crate::storage::Position;
 use crate::storage::io_errors::{is_full, is_not_opened};
 use crate::storage::salvage::Salvage;
@@ -57,6 +63,7 @@ impl LogWriter {
     /// it before a sync, which then covers new zeros too. New zeros are written only if the last
     /// append went beyond the old ones. In that case the sync has to write a new length anyway.
     pub(crate) fn prefill_ahead(&mut self) -> Result<(), AppendError> {
+        debug_assert_eq!(self.shared.core.mode, Mode::Embedded, "only embedded logs preallocate zeros");
         let Some(active) = &mut self.active else { return Ok(()) };
         let end = active.position.get();
         if active.prefilled_to >= end || active.header.is_some() {
@@ -124,6 +131,11 @@ impl LogWriter {
 
         let seal = self.seal_of(active).map_err(|error| self.file_failed(&path, "sum up", error))?;
         if let Ok(seal) = &seal {
+            debug_assert_eq!(
+                position.get() + wide(seal.bytes.len()),
+                seal.sealed_len,
+                "a sealed file ends with its footer"
+            );
             self.put(position, &[&seal.bytes])?;
         }
 
@@ -163,7 +175,7 @@ impl LogWriter {
 
         drop(syncing);
         if embedded {
-            self.shared.grown(Visible::Durable, end);
+            self.shared.grown(Visibility::Durable, end);
         }
         if let Err(bad) = seal {
             self.report_damage_at(bad);
@@ -191,6 +203,11 @@ impl LogWriter {
     /// Makes the newest file record the end of a log whose active segment has no frames. On return
     /// there is a durable segment that begins at the end of the log, possibly with only a header.
     pub(crate) fn record_log_end(&mut self) -> Result<(), AppendError> {
+        debug_assert_eq!(
+            self.shared.core.mode,
+            Mode::Embedded,
+            "the checkpoints of a replica record its log end"
+        );
         let shared = Arc::clone(&self.shared);
         let syncing = shared.syncing();
         shared.takes_writes()?;
@@ -220,7 +237,7 @@ impl LogWriter {
 
     /// The index and the footer of the active segment, computed from verified frames. After a
     /// restart this reads all of them. If a frame does not verify or cannot be read, returns its offset instead.
-    fn seal_of(&self, active: &Active) -> io::Result<Result<Seal, Offset>> {
+    fn seal_of(&self, active: &ActiveSegment) -> io::Result<Result<Seal, Offset>> {
         let tag = self.shared.tag;
         let seal = |summary: &Summary| Seal {
             bytes: summary.seal_bytes(tag),
@@ -233,7 +250,7 @@ impl LogWriter {
 
         let file = Salvage::new(Arc::clone(&active.file));
         let header = segment::read_header(&file)?;
-        let begin = header.map(|header| Expected { offset: header.base, chain: header.chain_start });
+        let begin = header.map(|header| Continuation { offset: header.base, chain: header.chain_start });
         let walked = begin.map(|begin| Summary::of_file(&file, tag, begin, active.position.get()));
         let found = walked.transpose()?.map(|(summary, _)| summary);
         let verified_end = found.as_ref().map_or(active.segment.base, |found| found.end);
@@ -252,6 +269,7 @@ impl LogWriter {
     /// Returns whether a marker was written. None is written if there is nothing to record or if
     /// data is not durable yet.
     pub(crate) fn write_mark(&mut self) -> Result<bool, AppendError> {
+        debug_assert_eq!(self.shared.core.mode, Mode::Embedded, "the segments of replicas have no markers");
         self.shared.takes_writes()?;
         let place = self.place();
         let Some(active) = &self.active else { return Ok(false) };

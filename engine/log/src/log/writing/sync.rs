@@ -1,4 +1,11 @@
-//! Makes a log durable, on any thread.
+//! Syncs a log on any thread, so that the writer need not wait for the disk.
+//!
+//! A [`SyncJob`] notes the unsynced files and the log end at its creation. When it runs, it syncs these files
+//! and the directory, and then raises the durable end of the log. Batches that are still in a write buffer
+//! are not covered.
+//!
+//! A failed sync is never retried, and fences the log: it refuses all appends until it is opened again. The
+//! kernel reports lost bytes only once, so a second sync could succeed although the bytes are gone.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -8,9 +15,9 @@ use tidelog_wire::ids::Offset;
 use crate::invariants::Contradiction;
 use crate::locks::Arc;
 use crate::log::error::SyncError;
-use crate::log::reading::watch::Visible;
+use crate::log::reading::watch::Visibility;
 use crate::log::segments::Segment;
-use crate::log::shared::LogShared;
+use crate::log::shared::SharedLog;
 use crate::segment::state::{SegmentEvent, SegmentState};
 use crate::storage::io_errors::is_out_of_handles;
 use crate::storage::{File, Position, is_gone};
@@ -29,7 +36,7 @@ struct Target {
 #[derive(Debug)]
 #[must_use = "nothing is durable before it has run"]
 pub struct SyncJob {
-    log: Arc<LogShared>,
+    log: Arc<SharedLog>,
     /// The newest unsynced file. Usually the only one, so a sync needs no allocated list.
     newest: Option<Target>,
     /// Older unsynced files, newest first.
@@ -38,13 +45,17 @@ pub struct SyncJob {
 }
 
 impl SyncJob {
-    pub(crate) fn new(log: Arc<LogShared>) -> Self {
+    pub(crate) fn new(log: Arc<SharedLog>) -> Self {
         let mut newest = None;
         let mut older = Vec::new();
         let end = {
             let view = log.view();
-            for segment in view.segments.used_newest_first() {
+            for (age, segment) in view.segments.used_newest_first().enumerate() {
                 let facts = segment.facts();
+                debug_assert!(
+                    age == 0 || facts.state != SegmentState::Active,
+                    "only the last segment is active"
+                );
                 // All segments before a sealed one are sealed too.
                 if facts.state == SegmentState::Sealed {
                     break;
@@ -64,8 +75,10 @@ impl SyncJob {
             }
             view.end
         };
-        let end = log.buffer.first_offset().unwrap_or(end);
-        Self { log, newest, older, end }
+
+        let written_end = log.buffer.first_offset().unwrap_or(end);
+        debug_assert!(written_end <= end, "the write buffer has only frames that were appended");
+        Self { log, newest, older, end: written_end }
     }
 
     /// The unsynced files, oldest first.
@@ -131,7 +144,7 @@ impl SyncJob {
 
         self.log.holds(bounds.and(synced))?;
         drop(syncing);
-        self.log.grown(Visible::Durable, self.end);
+        self.log.grown(Visibility::Durable, self.end);
         Ok(())
     }
 

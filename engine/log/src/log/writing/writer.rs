@@ -1,11 +1,16 @@
-//! The writer of a log.
+//! The writer of a log: appends batches, and raises the log start.
 //!
-//! An append writes all frames of one segment with one call, or copies them into the `buffer`. Readers see a change
-//! only after that succeeded. If the disk is full, the file is truncated to its previous length and the
-//! batches may be retried. Any other failure fences the log.
+//! Readers must never see a batch whose write has failed. So an append first writes all its frames (stored
+//! batches) for one segment with one call, or copies them into the write buffer (`buffer`). Only then does it
+//! make them visible.
 //!
-//! After a restart under consensus, existing frames above the checkpoint are compared and not
-//! written again: see `replay`. The same holds for frames that were written `ahead`.
+//! If the disk is full, the file is truncated to its previous length, and the batches may be retried. They
+//! may also be retried if no file descriptor was left to open the file. Any other failed write fences the
+//! log: it refuses all appends until it is opened again.
+//!
+//! The file may already have a frame: a replica applies its raft entries again after a restart (`replay`),
+//! and writes large batches before their commit (`ahead`). The writer compares such a frame, and does not
+//! write it again.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,19 +21,19 @@ use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 
 use super::ahead::FrameAhead;
-use super::plan::{self, Planned, WritePoint};
+use super::plan::{self, PlannedFrame, WritePoint};
 use super::replay::Replay;
 use super::sync::SyncJob;
 use crate::checkpoint::{LogConfig, LogState};
 use crate::classifier::table::Mode;
 use crate::locks::Arc;
-use crate::log::compaction::Compacted;
+use crate::log::compaction::CompactionProgress;
 use crate::log::error::{AppendError, AppendManyError, LogError, OutOfHandles};
 use crate::log::reading::reader::LogReader;
-use crate::log::reading::watch::Visible;
+use crate::log::reading::watch::Visibility;
 use crate::log::segments::{Segment, SegmentFacts};
-use crate::log::shared::LogShared;
-use crate::log::{AppendStamp, Appended};
+use crate::log::shared::SharedLog;
+use crate::log::{AppendStamp, AppendedBatch};
 use crate::segment;
 use crate::segment::frame::FRAME_BYTES_MAX;
 use crate::segment::header::{FIRST_FRAME, SEGMENT_HEADER_BYTES, SegmentHeader};
@@ -43,7 +48,7 @@ const PLANNED_KEPT: usize = 16;
 
 /// The segment that takes appends.
 #[derive(Debug)]
-pub(crate) struct Active {
+pub(crate) struct ActiveSegment {
     pub(crate) segment: Arc<Segment>,
     pub(crate) file: Arc<dyn File>,
     /// End of the last frame.
@@ -59,9 +64,9 @@ pub(crate) struct Active {
 /// Appends to a log. Each log has at most one writer. Dropping it closes the log for appends.
 #[derive(Debug)]
 pub struct LogWriter {
-    pub(crate) shared: Arc<LogShared>,
+    pub(crate) shared: Arc<SharedLog>,
     pub(crate) config: LogConfig,
-    pub(crate) active: Option<Active>,
+    pub(crate) active: Option<ActiveSegment>,
     pub(crate) append_time: TimestampMs,
     pub(crate) replay: Replay,
     /// Empty as long as `replay` is not.
@@ -71,8 +76,8 @@ pub struct LogWriter {
     /// See [`LogWriter::start_in_next_batch`].
     pub(crate) next_start: Offset,
     /// Buffers that are reused, so that an append allocates nothing.
-    pub(crate) planned: Vec<Planned>,
-    pub(crate) done: Vec<Appended>,
+    pub(crate) planned: Vec<PlannedFrame>,
+    pub(crate) done: Vec<AppendedBatch>,
 }
 
 impl Drop for LogWriter {
@@ -101,7 +106,7 @@ impl LogWriter {
     ///
     /// # Invariants
     /// `start <= durable_end <= end`; `end` never falls.
-    pub fn append(&mut self, batch: &Batch, stamp: AppendStamp) -> Result<Appended, AppendError> {
+    pub fn append(&mut self, batch: &Batch, stamp: AppendStamp) -> Result<AppendedBatch, AppendError> {
         let mut done = std::mem::take(&mut self.done);
         let outcome = self.append_all(&[(batch, stamp)], &mut done);
         let appended = done.pop();
@@ -118,7 +123,7 @@ impl LogWriter {
     pub fn append_many(
         &mut self,
         batches: &[(&Batch, AppendStamp)],
-    ) -> Result<Vec<Appended>, AppendManyError> {
+    ) -> Result<Vec<AppendedBatch>, AppendManyError> {
         let mut done = Vec::with_capacity(batches.len());
         match self.append_all(batches, &mut done) {
             Ok(()) => Ok(done),
@@ -204,12 +209,12 @@ impl LogWriter {
 
     /// How far this replica has compacted the log, for a checkpoint.
     #[must_use]
-    pub fn compacted(&self) -> Compacted {
+    pub fn compacted(&self) -> CompactionProgress {
         *self.shared.compacted()
     }
 
     /// Continues with the progress from a checkpoint.
-    pub fn restore_compacted(&self, compacted: Compacted) {
+    pub fn restore_compacted(&self, compacted: CompactionProgress) {
         *self.shared.compacted() = compacted;
     }
 
@@ -227,8 +232,8 @@ impl LogWriter {
     #[must_use]
     pub fn reader(&self) -> LogReader {
         let visible = match self.shared.core.mode {
-            Mode::Consensus => Visible::Appended,
-            Mode::Embedded => Visible::Durable,
+            Mode::Consensus => Visibility::Appended,
+            Mode::Embedded => Visibility::Durable,
         };
         LogReader { shared: Arc::clone(&self.shared), visible, cipher: None }
     }
@@ -248,12 +253,17 @@ impl LogWriter {
     fn append_all(
         &mut self,
         batches: &[(&Batch, AppendStamp)],
-        done: &mut Vec<Appended>,
+        done: &mut Vec<AppendedBatch>,
     ) -> Result<(), AppendError> {
         self.shared.takes_writes()?;
         let mut group = std::mem::take(&mut self.planned);
         group.reserve(batches.len());
         let outcome = self.append_planned(batches, &mut group, done);
+        debug_assert!(
+            outcome.is_err() || done.len() == batches.len(),
+            "an append succeeds only if each of its batches has a result"
+        );
+
         group.clear();
         if group.capacity() <= PLANNED_KEPT {
             self.planned = group;
@@ -261,12 +271,12 @@ impl LogWriter {
         outcome
     }
 
-    /// Computes the frame of each batch in `group`. Writes the group whenever a segment ends.
+    /// Builds the frame of each batch, and collects the frames in `group`. Writes them whenever a segment ends.
     fn append_planned(
         &mut self,
         batches: &[(&Batch, AppendStamp)],
-        group: &mut Vec<Planned>,
-        done: &mut Vec<Appended>,
+        group: &mut Vec<PlannedFrame>,
+        done: &mut Vec<AppendedBatch>,
     ) -> Result<(), AppendError> {
         let mut place = self.place();
         for (batch, stamp) in batches {
@@ -316,6 +326,11 @@ impl LogWriter {
 
     /// Creates the segment whose first offset is the end of the log.
     pub(super) fn begin(&mut self, place: &WritePoint, append_time: TimestampMs) -> Result<(), AppendError> {
+        debug_assert!(
+            self.active.is_none() && self.ahead.is_empty() && !self.has_buffer(),
+            "a segment begins only after the previous segment has ended, with all of its frames in its file"
+        );
+
         let base = place.end;
         let follows = self.shared.view().check_new_segment(base);
         self.shared.holds(follows)?;
@@ -360,13 +375,23 @@ impl LogWriter {
         facts.summary = Some(Box::new(Summary::new(base, place.chain)));
         self.shared.core.open_files.close((self.shared.id, base));
         let segment = self.shared.view().segments.add(base, facts);
-        self.active =
-            Some(Active { segment, file, position: FIRST_FRAME, header, prefilled_to: 0, marked: false });
+        self.active = Some(ActiveSegment {
+            segment,
+            file,
+            position: FIRST_FRAME,
+            header,
+            prefilled_to: 0,
+            marked: false,
+        });
         Ok(())
     }
 
     /// Writes the planned frames and makes them visible.
-    fn flush(&mut self, group: &mut Vec<Planned>, done: &mut Vec<Appended>) -> Result<(), AppendError> {
+    fn flush(
+        &mut self,
+        group: &mut Vec<PlannedFrame>,
+        done: &mut Vec<AppendedBatch>,
+    ) -> Result<(), AppendError> {
         let planned = group.as_slice();
         self.check_next(planned)?;
         let ahead = self.take_ahead(planned)?;
@@ -381,14 +406,20 @@ impl LogWriter {
         }
 
         let (there, missing) = planned.split_at_checked(known).unwrap_or((&[], planned));
-        // Nobody need have synced the frames that were written ahead.
+        // Frames that were written ahead may still be unsynced.
         self.commit(there, ahead > 0, done);
         self.replay.settle(&self.shared);
 
+        debug_assert!(
+            missing.is_empty() || (self.replay.is_empty() && self.ahead.is_empty()),
+            "a new frame never overwrites a frame that still waits for its raft entry"
+        );
         let written = if missing.is_empty() || self.buffer(missing) { Ok(()) } else { self.write(missing) };
         if written.is_ok() {
             self.commit(missing, true, done);
         }
+
+        self.assert_ahead_follows_end();
 
         // Also after a failure: the frames that already existed can be read now.
         self.publish();
@@ -397,7 +428,7 @@ impl LogWriter {
     }
 
     /// Writes all frames of the active segment with one call.
-    fn write(&mut self, planned: &[Planned]) -> Result<(), AppendError> {
+    fn write(&mut self, planned: &[PlannedFrame]) -> Result<(), AppendError> {
         let Some(active) = &self.active else { return Err(AppendError::Fenced { log: self.shared.id }) };
         let header = active.header;
         let (at, header) = match &header {
@@ -443,9 +474,18 @@ impl LogWriter {
     }
 
     /// Adds the frames to the summary and the shared state, also those of an earlier run.
-    fn commit(&mut self, planned: &[Planned], written: bool, done: &mut Vec<Appended>) {
+    fn commit(&mut self, planned: &[PlannedFrame], written: bool, done: &mut Vec<AppendedBatch>) {
         let Some(active) = &mut self.active else { return };
         let Some(last) = planned.last() else { return };
+        debug_assert!(
+            planned.first().is_some_and(|first| first.position == active.position),
+            "frames follow each other in the file, without a gap or an overlap"
+        );
+        debug_assert!(
+            last.position <= FIRST_FRAME || last.end().get() <= self.config.segment_bytes,
+            "only a segment with a single frame is longer than the segment size"
+        );
+
         active.position = last.end();
         active.header = None;
         active.marked = false;
@@ -470,6 +510,10 @@ impl LogWriter {
         self.append_time = last.header.append_time;
         self.shared.core.tail_cache.add(self.shared.session, &self.shared.following, planned);
         let mut view = self.shared.view();
+        debug_assert!(
+            planned.first().is_some_and(|first| first.batch.base_offset == view.end),
+            "readers get the batches in order, without a gap between their offsets"
+        );
         if view.start == view.end
             && planned.first().is_some_and(|first| (view.end..first.batch.end()).contains(&self.next_start))
         {
@@ -495,10 +539,10 @@ impl LogWriter {
     fn publish(&self) {
         let (end, stable) = {
             let view = self.shared.view();
-            (view.end, view.end_for(Visible::Stable))
+            (view.end, view.end_for(Visibility::Stable))
         };
-        self.shared.grown(Visible::Appended, end);
-        self.shared.grown(Visible::Stable, stable);
+        self.shared.grown(Visibility::Appended, end);
+        self.shared.grown(Visibility::Stable, stable);
     }
 
     pub(super) fn cut_replay(&mut self, position: Position) -> Result<(), AppendError> {
@@ -552,10 +596,10 @@ impl LogWriter {
 
 // Raises the log start: trims up to an offset, or purges everything.
 //
-// Only whole sealed segments are removed, and only once no kept checkpoint and no pin names them.
-// This module releases them to `crate::directory::retention`. A purge first ends the active segment, so
-// that its file can be removed too. Offsets and chain continue. A log that is rarely appended to would
-// keep its active segment for long, so its owner may end that, too (`LogWriter::end_segment`).
+// Only whole sealed segments are removed, and only once no kept checkpoint and no pin names them. This module
+// releases them to `crate::directory::retention`. A purge first ends the active segment, so that its file can
+// be removed too. Offsets and chain continue. A log that is rarely appended to would keep its active segment
+// for long, so the caller may end that segment, too (`LogWriter::end_segment`).
 impl LogWriter {
     /// Raises the log start to `to`. Does nothing if the start is already at or above it.
     ///
@@ -608,6 +652,10 @@ impl LogWriter {
 
         let gone: Vec<(Offset, Offset)> = {
             let mut view = self.shared.view();
+            debug_assert!(
+                view.start < to && to <= view.end,
+                "the log start only rises, and never passes the log end"
+            );
             view.start = to;
             view.durable_end = view.durable_end.max(to);
 
@@ -622,8 +670,8 @@ impl LogWriter {
         };
 
         // Wakes readers that wait for an offset below the new start.
-        self.shared.grown(Visible::Durable, to);
-        self.shared.grown(Visible::Stable, to);
+        self.shared.grown(Visibility::Durable, to);
+        self.shared.grown(Visibility::Stable, to);
         self.shared.forget_damage_of_removed_segments();
         self.shared.core.retention.release_files(self.shared.id, &gone);
         Ok(())

@@ -1,4 +1,9 @@
-//! Executes a repair plan.
+//! Executes a repair plan on the files.
+//!
+//! If the files are in a data directory, it holds the lock of that directory, so no node runs meanwhile.
+//! Before it overwrites or cuts bytes, it copies them to quarantine (a directory that keeps such data for the
+//! operator). Only zeros and unreadable blocks get no copy. After an interruption, a repeated call completes
+//! the repair.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -8,7 +13,7 @@ use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::lengths::{narrow, wide};
 
 use super::plan::plan;
-use super::{Action, RepairError, Repaired, Step};
+use super::{Action, RepairError, RepairOutcome, Step};
 use crate::directory::lock;
 use crate::directory::quarantine::{Limits, Quarantine};
 use crate::offline::error::{OfflineError, failed};
@@ -39,7 +44,7 @@ pub fn repair(
     from: Option<&Path>,
     now: TimestampMs,
     progress: &mut dyn FnMut(u64),
-) -> Result<Repaired, RepairError> {
+) -> Result<RepairOutcome, RepairError> {
     let data_dir = find(storage, path)?.data_dir;
     let held = data_dir.as_deref().map(|dir| lock::take(storage, dir)).transpose()?;
     let target = find(storage, path)?;
@@ -52,7 +57,7 @@ pub fn repair(
     }
 
     drop(held);
-    Ok(Repaired { plan, backups: work.backups })
+    Ok(RepairOutcome { plan, backups: work.backups })
 }
 
 struct Work<'a> {

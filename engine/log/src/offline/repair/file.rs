@@ -1,4 +1,8 @@
-//! Repairs one file in memory.
+//! Plans the repair of one segment file.
+//!
+//! A change must be proven right before it reaches the disk. So each change is first a patch in memory, and
+//! the patched file is verified again (`crate::classifier`). The patch stays only if it removes damage and
+//! makes nothing worse.
 
 use std::io;
 use std::ops::Range;
@@ -9,8 +13,8 @@ use tidelog_wire::ids::{Chain, Offset};
 use tidelog_wire::lengths::wide;
 
 use super::Action;
-use super::patched::{Patched, Source};
-use crate::classifier::label::{Label, Part, SegmentMap, Why};
+use super::patched::{PatchedFile, Source};
+use crate::classifier::label::{DamageCause, Label, Part, SegmentMap};
 use crate::classifier::map::map;
 use crate::classifier::{Context, DurableMark};
 use crate::segment::LogTag;
@@ -24,13 +28,13 @@ pub(super) const HOLES_MAX: usize = 64;
 
 /// The file of the other copy with the same base offset.
 #[derive(Clone, Debug)]
-pub(super) struct Other {
+pub(super) struct OtherCopy {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
     pub(super) map: SegmentMap,
 }
 
-impl Other {
+impl OtherCopy {
     /// End of its last frame.
     pub(super) fn frames_end(&self) -> Option<u64> {
         let frames = |part: &Part| matches!(part.label, Label::Frames { .. });
@@ -39,7 +43,7 @@ impl Other {
 }
 
 /// A file, repaired as far as can be proved.
-pub(super) struct Mended {
+pub(super) struct RepairedFile {
     pub(super) actions: Vec<Action>,
     /// The map after the repair.
     pub(super) map: SegmentMap,
@@ -47,13 +51,13 @@ pub(super) struct Mended {
     pub(super) undecided: Option<Part>,
 }
 
-pub(super) struct Mending<'a> {
+pub(super) struct FileRepair<'a> {
     pub(super) context: &'a Context,
     /// Required end offset and chain, if data after the file states them.
     pub(super) goal: Option<(Offset, Chain)>,
     /// Whether a raft log may only refer to frames above the checkpoint, and so lack their batches.
     pub(super) may_be_referred: bool,
-    pub(super) patched: Patched,
+    pub(super) patched: PatchedFile,
     pub(super) map: SegmentMap,
     pub(super) actions: Vec<Action>,
     /// A torn tail that must not be cut.
@@ -67,12 +71,12 @@ pub(super) fn mend(
     map: &SegmentMap,
     goal: Option<(Offset, Chain)>,
     may_be_referred: bool,
-    other: Option<&Other>,
-) -> io::Result<Mended> {
-    let patched = Patched::new(file, map.len);
+    other: Option<&OtherCopy>,
+) -> io::Result<RepairedFile> {
+    let patched = PatchedFile::new(file, map.len);
     let actions = Vec::new();
     let mut mending =
-        Mending { context, goal, may_be_referred, patched, map: map.clone(), actions, undecided: None };
+        FileRepair { context, goal, may_be_referred, patched, map: map.clone(), actions, undecided: None };
     mending.header(other)?;
 
     if let Some(other) = other {
@@ -83,22 +87,22 @@ pub(super) fn mend(
 
     mending.seal()?;
     mending.tail(other)?;
-    let Mending { actions, map, undecided, .. } = mending;
-    Ok(Mended { actions, map, undecided })
+    let FileRepair { actions, map, undecided, .. } = mending;
+    Ok(RepairedFile { actions, map, undecided })
 }
 
-impl Mending<'_> {
+impl FileRepair<'_> {
     /// Labels the file with one more patch.
-    pub(super) fn with(&self, bytes: &Range<u64>, source: Source) -> io::Result<(Patched, SegmentMap)> {
+    pub(super) fn with(&self, bytes: &Range<u64>, source: Source) -> io::Result<(PatchedFile, SegmentMap)> {
         let mut patched = self.patched.clone();
         patched.put(bytes, source);
         let map = map(&patched, self.context)?;
         Ok((patched, map))
     }
 
-    fn header(&mut self, other: Option<&Other>) -> io::Result<()> {
+    fn header(&mut self, other: Option<&OtherCopy>) -> io::Result<()> {
         let bad = self.map.parts.first().is_some_and(|part| {
-            why_of(part).is_some_and(Why::is_header) && part.bytes.end == FIRST_FRAME.get()
+            why_of(part).is_some_and(DamageCause::is_header) && part.bytes.end == FIRST_FRAME.get()
         });
         if !bad {
             return Ok(());
@@ -179,7 +183,7 @@ impl Mending<'_> {
     }
 
     /// Fills holes from the other copy: all at once if the result is proved, otherwise one by one.
-    pub(super) fn fill(&mut self, other: &Other) -> io::Result<()> {
+    pub(super) fn fill(&mut self, other: &OtherCopy) -> io::Result<()> {
         let mut holes: Vec<Part> = self.map.bad().filter_map(|part| self.hole(part, other)).collect();
         // Data missing after the end is part of a hole that reaches the end.
         holes.dedup_by(|behind, before| {
@@ -213,7 +217,7 @@ impl Mending<'_> {
     }
 
     /// The valid bytes of the other copy for a bad part.
-    fn hole(&self, part: &Part, other: &Other) -> Option<Part> {
+    fn hole(&self, part: &Part, other: &OtherCopy) -> Option<Part> {
         let why = why_of(part)?;
         if why.is_header() || why.is_seal() || why.is_newer() {
             return None;
@@ -254,11 +258,11 @@ impl Mending<'_> {
     }
 }
 
-impl Mending<'_> {
+impl FileRepair<'_> {
     /// Writes index and footer, if all frames are valid and the segment must be sealed.
     fn seal(&mut self) -> io::Result<()> {
         let torn = self.map.parts.iter().filter_map(|part| part.label.torn());
-        let needed = self.map.bad().filter_map(why_of).chain(torn).any(Why::is_seal);
+        let needed = self.map.bad().filter_map(why_of).chain(torn).any(DamageCause::is_seal);
         let (Some(summary), Some(cluster), Some(log)) =
             (&self.map.whole, self.context.cluster, self.context.log)
         else {
@@ -299,16 +303,16 @@ fn comes_to(map: &SegmentMap, offset: Offset, chain: Chain) -> bool {
 }
 
 fn has_bad_seal(map: &SegmentMap) -> bool {
-    map.bad().filter_map(why_of).any(|why| why.is_seal() && *why != Why::NoFooter)
+    map.bad().filter_map(why_of).any(|why| why.is_seal() && *why != DamageCause::NoFooter)
 }
 
-fn fill(hole: Part, other: &Other) -> Action {
+fn fill(hole: Part, other: &OtherCopy) -> Action {
     let offsets = hole.label.bad().and_then(|(_, offsets)| offsets.cloned());
     Action::Fill { bytes: hole.bytes, offsets, from: other.path.clone() }
 }
 
 /// The reason for a bad part.
-fn why_of(part: &Part) -> Option<&Why> {
+fn why_of(part: &Part) -> Option<&DamageCause> {
     part.label.bad().map(|(why, _)| why)
 }
 

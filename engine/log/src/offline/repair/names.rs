@@ -1,13 +1,16 @@
-//! Restores the names of segments that a person or a file system renamed.
+//! Restores the names of segments that a person or a file system has renamed.
 //!
-//! 1. A file whose valid header states a segment of this log is a candidate, whatever its name. Its
-//!    own name must be free, and no other file may claim it. One of two claimants may be an old
-//!    copy, so both are left. A file completely below the log start is no candidate, since the next
-//!    start would unlink it.
-//! 2. The rename is tried in memory and the log is verified again. The file keeps its name if there
-//!    are more contradictions to a neighbor or to the checkpoint than before, or more missing
-//!    records. It may be an old copy.
-//! 3. The other repairs are planned as if the renames were done, which are executed first.
+//! The header of a segment states its right name. But a file with a wrong name may also be an old copy, which
+//! must not become part of the log. So:
+//!
+//! 1. A file whose valid header states a segment of this log is a candidate, whatever its name. Its right
+//!    name must be free, and no other file may claim that name. If two files claim it, one file may be an old
+//!    copy, so both are left. A file completely below the log start is no candidate, since the next start of
+//!    the node would delete it.
+//! 2. The rename is tried in memory and the log is verified again. If the log then has more missing records,
+//!    or more contradictions between its segments and its checkpoint, the file may be an old copy, and is not
+//!    renamed.
+//! 3. The other repairs are planned as if the renames were done. The execution begins with the renames.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,7 +19,7 @@ use tidelog_wire::ids::Offset;
 
 use super::{Action, Step};
 use crate::classifier::Detail;
-use crate::classifier::label::Why;
+use crate::classifier::label::DamageCause;
 use crate::offline::target::{LogFiles, SegmentPath, header_at};
 use crate::offline::verify::{LogVerdict, verify_log};
 use crate::segment;
@@ -27,7 +30,7 @@ use crate::storage::{EntryKind, OpenMode, Storage};
 const SINGLE_MAX: usize = 64;
 
 /// A log with renamed files, in memory.
-pub(super) struct PutBack {
+pub(super) struct RenamedLog {
     /// The segments at their current paths, with the base offsets from their headers.
     pub(super) files: LogFiles,
     pub(super) verdict: LogVerdict,
@@ -39,13 +42,13 @@ pub(super) struct PutBack {
 /// Result for the files with wrong names.
 pub(super) struct Names {
     /// `None`: no file is renamed.
-    pub(super) back: Option<PutBack>,
+    pub(super) back: Option<RenamedLog>,
     /// Files that claim the same free place, with its offset.
     pub(super) contested: BTreeMap<PathBuf, Offset>,
 }
 
 /// A file with a wrong name.
-struct Misnamed {
+struct MisnamedFile {
     path: PathBuf,
     len: u64,
     base: Offset,
@@ -55,8 +58,9 @@ struct Misnamed {
 pub(super) fn put_back(storage: &dyn Storage, files: &LogFiles, verdict: &LogVerdict) -> Names {
     let misnamed = misnamed(storage, files, verdict);
     let is_claimed_twice =
-        |one: &&Misnamed| misnamed.iter().filter(|other| other.base == one.base).count() > 1;
-    let (contested, sole): (Vec<&Misnamed>, Vec<&Misnamed>) = misnamed.iter().partition(is_claimed_twice);
+        |one: &&MisnamedFile| misnamed.iter().filter(|other| other.base == one.base).count() > 1;
+    let (contested, sole): (Vec<&MisnamedFile>, Vec<&MisnamedFile>) =
+        misnamed.iter().partition(is_claimed_twice);
     let back = placed(storage, files, verdict, sole);
     let now = back.as_ref().map_or(files, |back| &back.files);
     let is_taken = |base| now.segments.iter().any(|known| known.base == base && !known.is_misplaced);
@@ -70,8 +74,8 @@ fn placed(
     storage: &dyn Storage,
     files: &LogFiles,
     verdict: &LogVerdict,
-    sole: Vec<&Misnamed>,
-) -> Option<PutBack> {
+    sole: Vec<&MisnamedFile>,
+) -> Option<RenamedLog> {
     if let Some(back) = moved(storage, files, verdict, &sole) {
         return Some(back);
     }
@@ -88,25 +92,25 @@ fn placed(
     best
 }
 
-fn misnamed(storage: &dyn Storage, files: &LogFiles, verdict: &LogVerdict) -> Vec<Misnamed> {
+fn misnamed(storage: &dyn Storage, files: &LogFiles, verdict: &LogVerdict) -> Vec<MisnamedFile> {
     let header = |path: &Path| header_at(storage, path);
     let named = verdict.maps.iter().filter_map(|(segment, _, map)| {
         let base = map.header.filter(|header| header.base != segment.base)?.base;
-        Some(Misnamed { path: segment.path.clone(), len: segment.len, base })
+        Some(MisnamedFile { path: segment.path.clone(), len: segment.len, base })
     });
     let foreign = files.foreign.iter().filter(|entry| files.only.is_none() && entry.kind == EntryKind::File);
     let foreign = foreign.filter_map(|entry| {
         let path = files.dir.join(&entry.name);
         let base = header(&path)?.base;
         let len = storage.open(&path, OpenMode::Read).and_then(|file| file.len()).ok()?;
-        Some(Misnamed { path, len, base })
+        Some(MisnamedFile { path, len, base })
     });
 
-    let ours = |one: &Misnamed| {
+    let ours = |one: &MisnamedFile| {
         header(&one.path)
             .is_some_and(|header| files.log == Some(header.log) && files.cluster == Some(header.cluster))
     };
-    let mut found: Vec<Misnamed> = named.chain(foreign).filter(ours).collect();
+    let mut found: Vec<MisnamedFile> = named.chain(foreign).filter(ours).collect();
 
     if let Some((start, end)) = files.state().map(|state| (state.start, state.end)) {
         let in_place = files.segments.iter().filter(|known| !known.is_misplaced).map(|known| known.base);
@@ -123,12 +127,12 @@ fn moved(
     storage: &dyn Storage,
     files: &LogFiles,
     verdict: &LogVerdict,
-    misnamed: &[&Misnamed],
-) -> Option<PutBack> {
+    misnamed: &[&MisnamedFile],
+) -> Option<RenamedLog> {
     let mut back = files.clone();
     let mut names = BTreeMap::new();
     let mut steps = Vec::new();
-    let mut waiting: Vec<&Misnamed> = misnamed.to_vec();
+    let mut waiting: Vec<&MisnamedFile> = misnamed.to_vec();
 
     // A renamed file may free the name of another one.
     while let Some(at) = waiting.iter().position(|one| is_free(&back, one.base)) {
@@ -164,7 +168,7 @@ fn moved(
     let before = Doubts::of(verdict);
     let after = Doubts::of(&found);
     let is_better = after.contradictions <= before.contradictions && after.missing <= before.missing;
-    is_better.then_some(PutBack { files: back, verdict: found, steps, names })
+    is_better.then_some(RenamedLog { files: back, verdict: found, steps, names })
 }
 
 /// Whether no segment has this base offset.
@@ -183,9 +187,13 @@ struct Doubts {
 
 impl Doubts {
     fn of(verdict: &LogVerdict) -> Self {
-        let contradicts =
-            |why: &Why| matches!(why, Why::ChainBreak { .. } | Why::Overlap { .. } | Why::Checkpoint { .. });
-        let missing = verdict.damage.iter().filter(|finding| finding.why == Why::Missing);
+        let contradicts = |why: &DamageCause| {
+            matches!(
+                why,
+                DamageCause::ChainBreak { .. } | DamageCause::Overlap { .. } | DamageCause::Checkpoint { .. }
+            )
+        };
+        let missing = verdict.damage.iter().filter(|finding| finding.why == DamageCause::Missing);
         let missing = missing.filter_map(|finding| finding.offsets.as_ref());
         Self {
             contradictions: verdict.damage.iter().filter(|finding| contradicts(&finding.why)).count(),

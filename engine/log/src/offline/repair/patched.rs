@@ -1,4 +1,6 @@
-//! A file with patches in memory. Nothing is written to disk.
+//! A file with patches that exist only in memory.
+//!
+//! A repair uses it to verify a change before anything is written to disk.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -20,14 +22,14 @@ pub(super) enum Source {
 
 /// A file with patches.
 #[derive(Clone, Debug)]
-pub(super) struct Patched {
+pub(super) struct PatchedFile {
     file: Arc<dyn File>,
     len: u64,
     /// Patches by their first byte. They do not overlap.
     patches: BTreeMap<u64, (u64, Source)>,
 }
 
-impl Patched {
+impl PatchedFile {
     pub(super) fn new(file: Arc<dyn File>, len: u64) -> Self {
         Self { file, len, patches: BTreeMap::new() }
     }
@@ -45,7 +47,7 @@ impl Patched {
     }
 }
 
-impl File for Patched {
+impl File for PatchedFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.len)
     }

@@ -1,4 +1,7 @@
-//! Makes the repair plan for each log of a target.
+//! Makes the repair plan for each log at a path, and changes no file.
+//!
+//! One repair may make another possible: for example, a repaired header proves where the previous segment
+//! ends. So the planner passes over the files of a log several times, up to a limit.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,17 +12,17 @@ use std::sync::Arc;
 
 use tidelog_wire::ids::{Chain, Offset};
 
-use super::file::{Other, mend};
+use super::file::{OtherCopy, mend};
 use super::names::{Names, put_back};
-use super::patched::Patched;
+use super::patched::PatchedFile;
 use super::{Action, Plan, Step};
 use crate::checkpoint::LogState;
-use crate::classifier::label::{Label, Part, SegmentMap, Why};
+use crate::classifier::label::{DamageCause, Label, Part, SegmentMap};
 use crate::classifier::map::map;
 use crate::classifier::{Context, Detail, DurableMark};
 use crate::offline::finding::{Finding, finding};
 use crate::offline::target::{LogFiles, SegmentPath, Target, active_position};
-use crate::offline::verify::{LogVerdict, Look, NotJudged, Unjudged, verify_log, verify_with};
+use crate::offline::verify::{LogVerdict, LogVerifier, UnjudgedLog, UnjudgedPart, verify_log, verify_with};
 use crate::segment::{self, LogTag};
 use crate::storage::salvage::Salvage;
 use crate::storage::{File, OpenMode, Storage};
@@ -81,13 +84,13 @@ fn others(
     copy: &LogFiles,
     refused: &Refusals,
     progress: &mut dyn FnMut(u64),
-) -> BTreeMap<Offset, Copied> {
+) -> BTreeMap<Offset, OtherSegment> {
     // The intact frames in a tail that is not judged can fill holes too.
-    let mut look = Look::new(copy);
+    let mut look = LogVerifier::new(copy);
     look.reads_tails = true;
 
     let verdict = verify_with(look, storage, Detail::Runs, progress);
-    let unread = |finding: &Finding| matches!(finding.why, Why::Unreadable { .. });
+    let unread = |finding: &Finding| matches!(finding.why, DamageCause::Unreadable { .. });
     for finding in verdict.damage.into_iter().filter(unread) {
         refused.borrow_mut().insert(finding.path.clone(), finding);
     }
@@ -99,11 +102,11 @@ fn others(
         })
     };
     let usable = verdict.maps.into_iter().filter(|(_, _, map)| ours(map));
-    usable.map(|(segment, _, map)| (segment.base, Copied { path: segment.path, map })).collect()
+    usable.map(|(segment, _, map)| (segment.base, OtherSegment { path: segment.path, map })).collect()
 }
 
 /// A segment of the other copy. Opened on first use.
-struct Copied {
+struct OtherSegment {
     path: PathBuf,
     map: SegmentMap,
 }
@@ -122,7 +125,7 @@ struct Log<'a> {
     /// Files that claim the same free place, with its offset. Any of them may be the right one.
     contested: BTreeMap<PathBuf, Offset>,
     verdict: LogVerdict,
-    others: BTreeMap<Offset, Copied>,
+    others: BTreeMap<Offset, OtherSegment>,
     refused: Refusals,
     /// The maps after the previous pass.
     after: Vec<SegmentMap>,
@@ -160,7 +163,7 @@ impl Log<'_> {
 
     /// Reports the tails of a log that is not judged, if the pass says nothing about their files.
     fn leave_unjudged(&self, pass: &mut Pass) {
-        if !matches!(self.verdict.not_judged, Some(Unjudged { what: NotJudged::Ahead { .. }, .. })) {
+        if !matches!(self.verdict.not_judged, Some(UnjudgedLog { what: UnjudgedPart::Ahead { .. }, .. })) {
             return;
         }
         for torn in &self.verdict.torn {
@@ -168,7 +171,7 @@ impl Log<'_> {
             if pass.steps.iter().all(|step| step.path != name)
                 && pass.left.iter().all(|left| left.path != name)
             {
-                pass.left.push(Finding { why: Why::MayBeAcknowledged, ..torn.clone() });
+                pass.left.push(Finding { why: DamageCause::MayBeAcknowledged, ..torn.clone() });
             }
         }
     }
@@ -180,13 +183,13 @@ impl Log<'_> {
 
     /// The segment of the other copy with this base offset. If it cannot be opened, this is
     /// reported with the remaining damage.
-    fn other(&self, base: Offset) -> Option<Other> {
-        let Copied { path, map } = self.others.get(&base)?;
+    fn other(&self, base: Offset) -> Option<OtherCopy> {
+        let OtherSegment { path, map } = self.others.get(&base)?;
         match self.storage.open(path, OpenMode::Read) {
-            Ok(file) => Some(Other { path: path.clone(), file, map: map.clone() }),
+            Ok(file) => Some(OtherCopy { path: path.clone(), file, map: map.clone() }),
             Err(error) => {
                 let log = self.files.log;
-                let why = Why::unreadable(&error);
+                let why = DamageCause::unreadable(&error);
                 let finding = Finding { path: path.clone(), log, bytes: 0..map.len, offsets: None, why };
                 self.refused.borrow_mut().insert(path.clone(), finding);
                 None
@@ -223,42 +226,42 @@ impl Log<'_> {
 
         for finding in &self.verdict.damage {
             match (&finding.why, &finding.offsets) {
-                (Why::Missing, Some(range)) if self.placements(range).is_some() => {
+                (DamageCause::Missing, Some(range)) if self.placements(range).is_some() => {
                     pass.steps.extend(self.placements(range).unwrap_or_default());
                 }
                 // Only one range is unreadable; the rest of the file was read.
-                (Why::Unreadable { .. }, _)
+                (DamageCause::Unreadable { .. }, _)
                     if self.verdict.maps.iter().any(|(found, _, _)| found.path == finding.path) => {}
                 (
-                    Why::Missing
-                    | Why::Unreadable { .. }
-                    | Why::Footer(_)
-                    | Why::Identity { .. }
-                    | Why::KeyFile
-                    | Why::FramesBehind { .. }
-                    | Why::CopyGoesOn { .. }
-                    | Why::MayBeAcknowledged
-                    | Why::ChainBreak { .. }
-                    | Why::Overlap { .. }
-                    | Why::Checkpoint { .. }
-                    | Why::CheckpointFile(_),
+                    DamageCause::Missing
+                    | DamageCause::Unreadable { .. }
+                    | DamageCause::Footer(_)
+                    | DamageCause::Identity { .. }
+                    | DamageCause::KeyFile
+                    | DamageCause::FramesBehind { .. }
+                    | DamageCause::CopyGoesOn { .. }
+                    | DamageCause::MayBeAcknowledged
+                    | DamageCause::ChainBreak { .. }
+                    | DamageCause::Overlap { .. }
+                    | DamageCause::Checkpoint { .. }
+                    | DamageCause::CheckpointFile(_),
                     _,
                 ) => pass.left.push(finding.clone()),
                 // Damage inside a file was already handled with that file.
                 (
-                    Why::Header(_)
-                    | Why::Overwritten { .. }
-                    | Why::UnreadableHeader { .. }
-                    | Why::UnreadableSeal { .. }
-                    | Why::Frame(_)
-                    | Why::Displaced { .. }
-                    | Why::Zeros
-                    | Why::CutShort
-                    | Why::NoFooter
-                    | Why::Seal
-                    | Why::OtherSegment { .. }
-                    | Why::OtherFrame { .. }
-                    | Why::Name,
+                    DamageCause::Header(_)
+                    | DamageCause::Overwritten { .. }
+                    | DamageCause::UnreadableHeader { .. }
+                    | DamageCause::UnreadableSeal { .. }
+                    | DamageCause::Frame(_)
+                    | DamageCause::Displaced { .. }
+                    | DamageCause::Zeros
+                    | DamageCause::CutShort
+                    | DamageCause::NoFooter
+                    | DamageCause::Seal
+                    | DamageCause::OtherSegment { .. }
+                    | DamageCause::OtherFrame { .. }
+                    | DamageCause::Name,
                     _,
                 ) => {}
             }
@@ -270,7 +273,7 @@ impl Log<'_> {
 
     /// Keeps files that claim the same place, unless the other copy fills it.
     fn leave_contested(&self, pass: &mut Pass) {
-        for finding in self.verdict.damage.iter().filter(|finding| finding.why == Why::Name) {
+        for finding in self.verdict.damage.iter().filter(|finding| finding.why == DamageCause::Name) {
             let Some(base) = self.contested.get(&finding.path) else { continue };
             let place = self.files.dir.join(segment::file_name(*base));
             let is_filled = |step: &Step| step.path == place && matches!(step.action, Action::Place { .. });
@@ -316,7 +319,13 @@ impl Log<'_> {
                 pass.after.push(copied.unwrap_or(map));
             }
             (None, Some(lost)) if is_foreign => {
-                pass.left.push(Finding { path, log, bytes: 0..0, offsets: Some(lost), why: Why::Missing });
+                pass.left.push(Finding {
+                    path,
+                    log,
+                    bytes: 0..0,
+                    offsets: Some(lost),
+                    why: DamageCause::Missing,
+                });
                 pass.after.push(map);
             }
             (None, _) => {
@@ -434,7 +443,7 @@ impl Log<'_> {
 }
 
 /// The usable part of a segment in the other copy.
-struct Taken {
+struct UsablePart {
     /// Length of the part, from the beginning of the file.
     len: u64,
     /// End offset of the part.
@@ -447,14 +456,14 @@ struct Taken {
 
 /// The usable part of a segment in the other copy: all of it if it is sealed and ends at or below
 /// `until`, otherwise the part up to `until`, the end of the log in the checkpoint.
-fn usable(other: &Other, until: Offset, state: Option<&LogState>) -> Option<Taken> {
+fn usable(other: &OtherCopy, until: Offset, state: Option<&LogState>) -> Option<UsablePart> {
     if let Some(footer) = other.map.footer
         && footer.last_offset < until
     {
         let len = other.map.len;
         let end = footer.last_offset.plus(1);
         let chain = footer.chain_end;
-        return other.map.is_sound().then_some(Taken { len, end, chain, seal: None });
+        return other.map.is_sound().then_some(UsablePart { len, end, chain, seal: None });
     }
 
     let state = state?;
@@ -463,7 +472,7 @@ fn usable(other: &Other, until: Offset, state: Option<&LogState>) -> Option<Take
     let every = map(other.file.as_ref(), &context).ok()?;
     let last = |part: &&Part| part.label.frames().is_some_and(|(records, _)| records.end == until);
     let len = every.parts.iter().find(last)?.bytes.end;
-    let cut = Patched::new(Arc::clone(&other.file), len);
+    let cut = PatchedFile::new(Arc::clone(&other.file), len);
     let summary = map(&cut, &context).ok()?.whole?;
     let seal = match active_position(state) {
         Some((base, position)) => {
@@ -474,7 +483,7 @@ fn usable(other: &Other, until: Offset, state: Option<&LogState>) -> Option<Take
         }
         None => Some(summary.seal_bytes(LogTag::of(header.cluster, header.log))),
     };
-    (summary.end == until).then_some(Taken { len, end: until, chain: summary.chain, seal })
+    (summary.end == until).then_some(UsablePart { len, end: until, chain: summary.chain, seal })
 }
 
 /// Whether the segment is completely below the log start.

@@ -1,19 +1,26 @@
-//! Examines a torn tail and decides whether it may be cut.
+//! Examines a torn tail (an unsynced write that a crash left incomplete) and decides whether it may be cut.
 //!
-//! By the rule of recovery, a tail is torn from the first byte above the durable mark that does not
-//! verify, whatever follows. A starting node has to decide this way; a repair has more time. So a
-//! tail is examined before it is cut:
+//! By the rule of recovery, a tail is torn from the first byte above the durable mark (the position up to
+//! which the log is known to be synced) that does not verify, whatever follows. That may cut valid frames
+//! (stored batches). A starting node has to decide this way, but a repair has more time. So a tail is
+//! examined before it is cut:
 //!
-//! 1. Its holes are filled from the other copy, with the same proof as for any hole. The last frame
-//!    of a file has nothing after it. If its own header is still valid, it states the chain, and a
-//!    frame of the other copy with the same header is the same frame. If a raft log may refer to
-//!    the frame, the checksum of a damaged header is enough, or all of its other fields.
-//! 2. If a checkpoint shows that a raft log contains the whole tail, the tail is cut and reported
-//!    with its offsets. A raft log that may only refer to these frames does not count.
-//! 3. Otherwise the tail is cut only if nothing valid follows its first bytes, and if the other
-//!    copy, if there is one, does not continue there. A tail that remains is reported.
-//! 4. A tail that verification does not judge is never cut. Only the raft log shows whether it was
+//! 1. Its invalid ranges are filled from another copy of the log, if the operator gives one. The chain (the
+//!    running hash of the log's history) of the frames after a range proves the filled bytes. The last frame
+//!    of a file has no frame after it. But its header states the chain, so a frame of the other copy with the
+//!    same header is the same frame. If the local header is damaged too, the frame is filled only if a raft
+//!    log may refer to it without storing its batch. The damaged header then counts as the header of the other
+//!    copy if their checksum fields are equal, or if all their other fields are equal.
+//! 2. If a checkpoint shows that a raft log contains the whole tail, the tail is cut and reported with its
+//!    offsets. A raft log that may only refer to these frames, without storing their batches, does not count.
+//! 3. Otherwise the tail is cut only if nothing valid follows its first bytes, and if the other copy, if it
+//!    exists, does not continue there. A tail that remains is reported.
+//! 4. A tail that may be damage to frames that were written before their commit, and that the raft log only
+//!    refers to (`crate::offline::verify`), is never cut. Only the raft log shows whether it was
 //!    acknowledged.
+//!
+//! A file that is torn from its first byte is moved to the quarantine in the place of steps 2 to 4. The one
+//! exception is a file that has a valid frame, and that a raft log may refer to.
 
 use std::io;
 use std::ops::Range;
@@ -22,16 +29,16 @@ use std::sync::Arc;
 use tidelog_wire::ids::Offset;
 
 use super::Action;
-use super::file::{HOLES_MAX, Mending, Other};
+use super::file::{FileRepair, HOLES_MAX, OtherCopy};
 use super::patched::Source;
 use crate::classifier::evidence::{frame_header, was_header};
-use crate::classifier::label::{Label, Part, SegmentMap, Why};
+use crate::classifier::label::{DamageCause, Label, Part, SegmentMap};
 use crate::classifier::map::map;
 use crate::classifier::{Context, DurableMark};
 use crate::offline::verify::may_have_whole_frame;
 use crate::segment::LogTag;
 
-impl Mending<'_> {
+impl FileRepair<'_> {
     fn torn_tail(&self) -> Option<Range<u64>> {
         let torn = self.map.parts.last().filter(|part| matches!(part.label, Label::TornTail { .. }));
         torn.map(|part| part.bytes.clone())
@@ -48,13 +55,13 @@ impl Mending<'_> {
     }
 
     /// Fills the holes of the torn tail.
-    pub(super) fn fill_torn(&mut self, other: &Other) -> io::Result<()> {
+    pub(super) fn fill_torn(&mut self, other: &OtherCopy) -> io::Result<()> {
         if self.is_covered() || self.torn_tail().is_none() {
             return Ok(());
         }
 
         let context = self.laid_open();
-        let mut open = Mending {
+        let mut open = FileRepair {
             context: &context,
             // A checkpoint before the tail proves nothing about it. Any history continues its chain.
             goal: self.goal.filter(|(end, _)| *end > self.map.end),
@@ -92,7 +99,7 @@ impl Mending<'_> {
 
     /// Fills the frame at the beginning of the last hole, if its own header shows that the other
     /// copy has the same frame.
-    fn last_frame(&mut self, other: &Other) -> io::Result<bool> {
+    fn last_frame(&mut self, other: &OtherCopy) -> io::Result<bool> {
         let (Some(cluster), Some(log)) = (self.context.cluster, self.context.log) else { return Ok(false) };
         let tag = LogTag::of(cluster, log);
         let Some(hole) = self.map.parts.iter().rfind(|part| part.label.is_bad()) else { return Ok(false) };
@@ -124,7 +131,7 @@ impl Mending<'_> {
     }
 
     /// Cuts the torn tail, or reports why it remains.
-    pub(super) fn tail(&mut self, other: Option<&Other>) -> io::Result<()> {
+    pub(super) fn tail(&mut self, other: Option<&OtherCopy>) -> io::Result<()> {
         let Some(bytes) = self.torn_tail() else { return Ok(()) };
         if bytes.start == 0 && !self.may_be_referred {
             self.actions.push(Action::Quarantine);
@@ -150,10 +157,10 @@ impl Mending<'_> {
         let (why, offsets) = match (behind, goes_on) {
             (Some(behind), _) => {
                 let lost = Some(self.map.end..behind.start).filter(|lost| lost.start < lost.end);
-                (Why::FramesBehind { behind }, lost)
+                (DamageCause::FramesBehind { behind }, lost)
             }
-            (None, _) if is_unjudged => (Why::MayBeAcknowledged, None),
-            (None, Some(end)) => (Why::CopyGoesOn { end }, None),
+            (None, _) if is_unjudged => (DamageCause::MayBeAcknowledged, None),
+            (None, Some(end)) => (DamageCause::CopyGoesOn { end }, None),
             (None, None) => {
                 self.actions.push(Action::CutTail { bytes, offsets: None });
                 return Ok(());
@@ -164,7 +171,7 @@ impl Mending<'_> {
     }
 
     /// End offset of the other copy, if its frames continue those before the tail.
-    fn goes_on(&self, other: &Other, tail: &Range<u64>) -> io::Result<Option<Offset>> {
+    fn goes_on(&self, other: &OtherCopy, tail: &Range<u64>) -> io::Result<Option<Offset>> {
         let frames_end = other.frames_end().filter(|end| *end > tail.start);
         let Some(end) = frames_end else { return Ok(None) };
         let mut patched = self.patched.clone();

@@ -1,5 +1,7 @@
-//! Choices of the simulated disk. They come from a seed, so that a seed defines a run, or from a
-//! list, so that a caller can enumerate them.
+//! The choices of the simulated disk, such as which writes survive a power cut.
+//!
+//! A failing run must be repeatable, so the choices come from a seed. They can also come from a list, so that
+//! a test can enumerate all possible outcomes of a crash.
 
 /// Source of choices.
 #[derive(Clone, Debug)]

@@ -1,12 +1,14 @@
-//! One simulated file: its durable content, its cached content and the unsynced changes between
-//! them.
+//! One simulated file: its durable content, its cached content and the unsynced changes between them.
 //!
-//! After a power cut each sector has either its durable bytes or the bytes that the cache held
-//! after any one of the unsynced writes to it. Sectors are decided independently, so writes are
-//! lost, torn and reordered. Length changes reach the disk in order, but independently of the data.
-//! A file may have its new length with zeros in place of data, or the reverse.
+//! Recovery must handle every state that a real disk can leave. So a simulated file loses data in the same
+//! ways.
 //!
-//! A failed sync loses its changes, but the cache keeps them. If it was the first one for a page, later
+//! After a power cut each sector has either its durable bytes or the bytes that the cache held after any one
+//! of the unsynced writes to it. Sectors are decided independently, so writes are lost, torn and reordered.
+//! Length changes reach the disk in order, but independently of the data. A file may have its new length with
+//! zeros in place of data, or the reverse.
+//!
+//! A failed sync loses its changes, but the cache keeps them. If it was the first sync of a page, later
 //! writes to that page are lost too, until the cache drops it. That is what ext4 of Linux 6.12 does.
 //!
 //! A bad block is a whole page. A change of a part of it fails, because the kernel must read the rest first.
@@ -24,12 +26,12 @@ const ZERO_PAGE: [u8; 4096] = [0; 4096];
 
 /// A change that no sync has covered yet.
 #[derive(Clone, Debug)]
-enum Unsynced {
+enum UnsyncedChange {
     Write { position: u64, bytes: Arc<[u8]> },
     Truncate { len: u64 },
 }
 
-impl Unsynced {
+impl UnsyncedChange {
     /// The numbers of the pages that it changes.
     fn pages(&self) -> Range<u64> {
         match self {
@@ -76,7 +78,7 @@ enum Fate {
 pub(super) struct Contents {
     durable: Image,
     cached: Image,
-    unsynced: Vec<Unsynced>,
+    unsynced: Vec<UnsyncedChange>,
     /// The numbers of the unreadable pages. Writing all of a page makes it readable again.
     spoiled: BTreeSet<u64>,
     /// The numbers of the cached pages whose first sync has failed. The disk keeps zeros for them.
@@ -119,7 +121,7 @@ impl Contents {
 
     pub(super) fn write(&mut self, position: u64, bytes: &[u8]) {
         self.write_lost(position, bytes);
-        self.unsynced.push(Unsynced::Write { position, bytes: Arc::from(bytes) });
+        self.unsynced.push(UnsyncedChange::Write { position, bytes: Arc::from(bytes) });
         let end = position.saturating_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
         self.spoiled.retain(|page| !pages_of(position, end).contains(page));
     }
@@ -177,7 +179,7 @@ impl Contents {
         self.holes.retain(|page| *page < len / PAGE);
         self.stuck.retain(|page| *page < len.div_ceil(PAGE));
         self.spoiled.retain(|page| *page < len.div_ceil(PAGE));
-        self.unsynced.push(Unsynced::Truncate { len });
+        self.unsynced.push(UnsyncedChange::Truncate { len });
     }
 
     pub(super) fn sync(&mut self) {
@@ -186,10 +188,10 @@ impl Contents {
         let mut lowest_cut = None;
         for change in &self.unsynced {
             match change {
-                Unsynced::Write { position, bytes } => {
+                UnsyncedChange::Write { position, bytes } => {
                     self.durable.take_range(&self.cached, *position, bytes.len());
                 }
-                Unsynced::Truncate { len } => {
+                UnsyncedChange::Truncate { len } => {
                     lowest_cut = Some(lowest_cut.map_or(*len, |lowest: u64| lowest.min(*len)));
                 }
             }
@@ -205,8 +207,9 @@ impl Contents {
     /// A sync fails. The kernel has marked the pages clean, so later syncs report success but do
     /// not write them, also in the next process.
     pub(super) fn fail_sync(&mut self) {
-        let writes = self.unsynced.iter().filter(|change| matches!(change, Unsynced::Write { .. }));
-        self.stuck.extend(writes.flat_map(Unsynced::pages).filter(|page| !self.durable.has_page(*page)));
+        let writes = self.unsynced.iter().filter(|change| matches!(change, UnsyncedChange::Write { .. }));
+        self.stuck
+            .extend(writes.flat_map(UnsyncedChange::pages).filter(|page| !self.durable.has_page(*page)));
         self.unsynced.clear();
     }
 
@@ -217,15 +220,15 @@ impl Contents {
     /// Number of unsynced changes that change the length.
     fn length_changes(&self) -> usize {
         let mut len = self.durable.len();
-        let changes_it = |change: &&Unsynced| {
+        let changes_it = |change: &&UnsyncedChange| {
             let before = len;
             len = match change {
-                Unsynced::Write { position, bytes } => {
+                UnsyncedChange::Write { position, bytes } => {
                     len.max(position.saturating_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX)))
                 }
-                Unsynced::Truncate { len } => *len,
+                UnsyncedChange::Truncate { len } => *len,
             };
-            len != before || matches!(change, Unsynced::Truncate { .. })
+            len != before || matches!(change, UnsyncedChange::Truncate { .. })
         };
         self.unsynced.iter().filter(changes_it).count()
     }
@@ -243,7 +246,7 @@ impl Contents {
 
             for change in &self.unsynced {
                 match change {
-                    Unsynced::Write { position, bytes } => {
+                    UnsyncedChange::Write { position, bytes } => {
                         let before = running.len();
                         running.write(*position, bytes);
                         if running.len() > before {
@@ -253,7 +256,7 @@ impl Contents {
                         let fate = Fate::choose(style, bytes.len(), chance);
                         keep_sectors(&mut result, &running, *position, bytes.len(), fate, chance);
                     }
-                    Unsynced::Truncate { len } => {
+                    UnsyncedChange::Truncate { len } => {
                         running.truncate(*len);
                         if lengths.cut(*len) {
                             result.truncate(*len);

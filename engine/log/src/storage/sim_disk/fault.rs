@@ -1,8 +1,9 @@
-//! Faults to inject: for example into the next write to a file, every sync, or one rename.
+//! The faults that a test can inject into the simulated disk: for example into the next write to a file, into
+//! every sync, or into one rename.
 //!
-//! Some faults report an error and some do not: a device may report success for a lost or
-//! misdirected write. Damage to a file at rest is done directly: `SimDisk::flip_bit`,
-//! `SimDisk::spoil`, or removing and replacing files through the disk.
+//! Some faults report an error and some do not: a device may report success for a lost or misdirected write.
+//! Damage to a file at rest is done directly: `SimDisk::flip_bit`, `SimDisk::spoil`, or removing and
+//! replacing files through the disk.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -125,7 +126,7 @@ impl Failure {
 
 /// How much of a failing write is done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Written {
+pub enum WrittenPart {
     /// A random part, chosen by the seed.
     #[default]
     ByChance,
@@ -139,7 +140,7 @@ pub enum Written {
 
 /// How often a fault occurs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lasting {
+pub enum Recurrence {
     /// Only for the first matching operation.
     Once,
     /// For every matching operation, until the faults are cleared.
@@ -163,9 +164,9 @@ pub struct Fault {
     /// The failure.
     pub failure: Failure,
     /// How often it occurs.
-    pub lasting: Lasting,
+    pub lasting: Recurrence,
     /// How much a failing write has written.
-    pub written: Written,
+    pub written: WrittenPart,
 }
 
 impl Fault {
@@ -177,8 +178,8 @@ impl Fault {
             path_contains: String::new(),
             after: 0,
             failure,
-            lasting: Lasting::Once,
-            written: Written::ByChance,
+            lasting: Recurrence::Once,
+            written: WrittenPart::ByChance,
         }
     }
 
@@ -204,9 +205,9 @@ pub struct Call {
 
 /// The fault that affects an operation.
 #[derive(Clone, Debug)]
-pub(super) struct Struck {
+pub(super) struct FaultEffect {
     pub(super) failure: Failure,
-    pub(super) written: Written,
+    pub(super) written: WrittenPart,
 }
 
 /// The pending faults and the recorded calls.
@@ -241,7 +242,7 @@ impl Faults {
     }
 
     /// Returns the failure for this operation, if a fault matches.
-    pub(super) fn strike(&mut self, operation: Operation, path: &Path) -> Option<Struck> {
+    pub(super) fn strike(&mut self, operation: Operation, path: &Path) -> Option<FaultEffect> {
         let path = path.to_string_lossy();
         let mut struck = None;
         self.waiting.retain_mut(|fault| {
@@ -254,8 +255,8 @@ impl Faults {
                 return true;
             }
 
-            struck = Some(Struck { failure: fault.failure.clone(), written: fault.written });
-            fault.lasting == Lasting::Always
+            struck = Some(FaultEffect { failure: fault.failure.clone(), written: fault.written });
+            fault.lasting == Recurrence::Always
         });
         struck
     }

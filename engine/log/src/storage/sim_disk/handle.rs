@@ -1,4 +1,6 @@
-//! Handles of a simulated process: open files and locks.
+//! The open files and the locks of a process on the simulated disk.
+//!
+//! A crash ends that process. So its files fail from then on, and its locks are released.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -6,7 +8,7 @@ use std::path::PathBuf;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::fault::{Failure, Operation, Struck, Written};
+use super::fault::{Failure, FaultEffect, Operation, WrittenPart};
 use super::names::Ino;
 use super::{SimDisk, State, dead};
 use crate::locks::MutexGuard;
@@ -95,16 +97,16 @@ impl File for SimFile {
         let struck = state.begin(Operation::Write, &self.path, detail)?;
         state.faults.note_range(position, bytes.len());
 
-        let Some(Struck { failure, written }) = struck else {
+        let Some(FaultEffect { failure, written }) = struck else {
             return state.write(self.ino, position.get(), &bytes);
         };
         match failure {
             Failure::Io | Failure::NoSpace | Failure::NoHandles | Failure::ReadOnly | Failure::Short => {
                 let part = match written {
-                    Written::ByChance => state.part_of(bytes.len()),
-                    Written::Nothing => 0,
-                    Written::Half => bytes.len() / 2,
-                    Written::All => bytes.len(),
+                    WrittenPart::ByChance => state.part_of(bytes.len()),
+                    WrittenPart::Nothing => 0,
+                    WrittenPart::Half => bytes.len() / 2,
+                    WrittenPart::All => bytes.len(),
                 };
                 state.write(self.ino, position.get(), bytes.get(..part).unwrap_or(&[]))?;
                 Err(failure.error())

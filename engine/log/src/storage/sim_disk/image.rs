@@ -1,4 +1,7 @@
-//! Content of a simulated file: a sparse map of shared pages, which is cheap to copy.
+//! The bytes of a simulated file.
+//!
+//! The simulated disk keeps a durable and a cached version of each file, and copies them often. So the bytes
+//! are a sparse map of shared pages, which is cheap to copy.
 
 use std::collections::BTreeMap;
 

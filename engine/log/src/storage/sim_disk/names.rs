@@ -1,8 +1,8 @@
-//! The simulated directories: durable entries, cached entries and the unsynced changes between
-//! them.
+//! The simulated directories: durable entries, cached entries and the unsynced changes between them.
 //!
-//! A power cut keeps or loses each unsynced creation, rename and removal. A rename is atomic, as in
-//! a journaling file system: syncing either of its directories makes the whole rename durable.
+//! A name is durable only after its directory was synced. A power cut keeps or loses each unsynced creation,
+//! rename and removal. A rename is atomic, as in a journaling file system: syncing either of its directories
+//! makes the whole rename durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};

@@ -1,4 +1,6 @@
-//! The operations of the simulated disk that take a path.
+//! The operations of the simulated disk that take a path, such as opening, renaming and removing a file.
+//!
+//! Not here: the operations on an open file (`super::handle`).
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -225,7 +225,7 @@ fn a_misdirected_write_lands_elsewhere_and_lengthens_nothing() {
 
 #[test]
 fn a_failing_write_has_written_as_much_as_was_ordered() {
-    for (written, len) in [(Written::Nothing, 0), (Written::Half, 2), (Written::All, 4)] {
+    for (written, len) in [(WrittenPart::Nothing, 0), (WrittenPart::Half, 2), (WrittenPart::All, 4)] {
         let (disk, file) = disk_with_file();
         disk.inject(Fault { written, ..Fault::next(Operation::Write, Failure::NoSpace) });
         let error = file.write_at(Position(0), &[b"data"]).unwrap_err();
@@ -254,7 +254,7 @@ fn faults_strike_their_operation_path_and_turn() {
     let (disk, file) = disk_with_file();
     let mut fault = Fault::next(Operation::Write, Failure::NoSpace).on_path("log");
     fault.after = 1;
-    fault.lasting = Lasting::Always;
+    fault.lasting = Recurrence::Always;
     disk.inject(fault);
 
     let other = disk.open(Path::new("/data/other"), OpenMode::CreateNew).unwrap();

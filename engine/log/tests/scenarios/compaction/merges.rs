@@ -56,7 +56,10 @@ fn written_with_many_keys() -> (SimDisk, LogState) {
             let key = format!("key {}", random % 90);
             let value = format!("{random:060}");
             let value = (!(random / 90).is_multiple_of(3)).then_some(value.as_bytes());
-            assert_eq!(builder.push(TimestampMs(1), Some(key.as_bytes()), value, &[]), Ok(Pushed::Taken));
+            assert_eq!(
+                builder.push(TimestampMs(1), Some(key.as_bytes()), value, &[]),
+                Ok(PushOutcome::Taken)
+            );
         }
 
         let raft_index = RaftIndex(index);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tidelog_engine::log::Visible;
+use tidelog_engine::log::Visibility;
 use tidelog_engine::storage::Position;
 use tidelog_engine::transactions::{ABORTS_LISTED, LogTransactions, Outcomes};
 use tidelog_wire::records::{ControlRecord, TransactionEnd};
@@ -14,7 +14,7 @@ use crate::world::empty_replica;
 const STEPS: u64 = 400;
 
 /// A replica's log, and the truth about its transactions.
-struct Written {
+struct LogWithTransactions {
     disk: SimDisk,
     state: LogState,
     known: LogTransactions,
@@ -45,7 +45,7 @@ fn finish(writer: &mut LogWriter, producer: i64, end: TransactionEnd) {
     }
 }
 
-impl Written {
+impl LogWithTransactions {
     /// Three producers overlap, and plain batches are in between. A fourth one aborts a transaction that began with the log.
     fn mixed() -> Self {
         Self::by(|writer, aborted| {
@@ -92,7 +92,7 @@ impl Written {
     }
 
     /// The records below the last stable offset that were not aborted.
-    fn valid(&self) -> Vec<Seen> {
+    fn valid(&self) -> Vec<RecordParts> {
         let replica = self.replica(self.disk.fork());
         let mut all = records(&replica.reader(), 0);
         let stable = replica.reader().stable_end();
@@ -102,10 +102,10 @@ impl Written {
 }
 
 /// What a reader of committed records gets.
-fn committed(reader: &LogReader) -> Vec<Seen> {
+fn committed(reader: &LogReader) -> Vec<RecordParts> {
     let mut at = Offset::ZERO;
     let mut seen = Vec::new();
-    let stable = reader.seeing(Visible::Stable);
+    let stable = reader.seeing(Visibility::Stable);
     while at < stable.end() {
         let read = stable.read(at, 1 << 20).unwrap();
         for batch in read.batches.into_iter().map(|bytes| AnyBatch::parse(bytes, BatchLimits::CAP).unwrap()) {
@@ -148,7 +148,7 @@ fn ends(reader: &LogReader, end: TransactionEnd) -> Vec<u64> {
 
 #[test]
 fn aborted_records_are_removed_and_replace_nothing() {
-    let written = Written::mixed();
+    let written = LogWithTransactions::mixed();
     let replica = written.replica(written.disk.fork());
     let reader = replica.reader();
     let valid = written.valid();
@@ -180,7 +180,7 @@ fn aborted_records_are_removed_and_replace_nothing() {
 
 #[test]
 fn replicas_that_compact_transactions_in_different_steps_have_the_same_files() {
-    let written = Written::mixed();
+    let written = LogWithTransactions::mixed();
     let first = written.replica(written.disk.fork());
     let goal = stable_goal(&first.reader());
     first.compact(goal, KEYS_MAX, 1 << 20);
@@ -197,7 +197,7 @@ fn replicas_that_compact_transactions_in_different_steps_have_the_same_files() {
 
 #[test]
 fn a_crash_during_a_compaction_changes_no_outcome() {
-    let written = Written::mixed();
+    let written = LogWithTransactions::mixed();
     let undisturbed = written.replica(written.disk.fork());
     let valid = written.valid();
     let goal = stable_goal(&undisturbed.reader());
@@ -236,7 +236,7 @@ fn a_crash_during_a_compaction_changes_no_outcome() {
 /// Such a run finds no key that replaces another one.
 #[test]
 fn a_compaction_waits_for_an_open_transaction_and_removes_it_after_its_abort() {
-    let written = Written::by(|writer, aborted| {
+    let written = LogWithTransactions::by(|writer, aborted| {
         aborted.extend((0..40).flat_map(|number| put(writer, &of_transaction(number, 1))));
     });
     let mut replica = written.replica(written.disk.fork());
@@ -255,7 +255,7 @@ fn a_compaction_waits_for_an_open_transaction_and_removes_it_after_its_abort() {
 #[test]
 fn the_oldest_open_transaction_holds_back_a_stable_reader() {
     let (_disk, _engine, mut writer) = empty_replica(1);
-    let stable = writer.reader().seeing(Visible::Stable);
+    let stable = writer.reader().seeing(Visibility::Stable);
     put(&mut writer, &keyed(0, false));
 
     let [older, newer] =
@@ -278,7 +278,7 @@ fn the_oldest_open_transaction_holds_back_a_stable_reader() {
 
 #[test]
 fn the_frames_show_the_transactions_and_damage_proves_no_commit() {
-    let written = Written::by(|writer, _| {
+    let written = LogWithTransactions::by(|writer, _| {
         put(writer, &of_transaction(0, 1));
         finish(writer, 1, TransactionEnd::Aborted);
         put(writer, &of_transaction(1, 2));
@@ -307,7 +307,7 @@ fn the_frames_show_the_transactions_and_damage_proves_no_commit() {
 /// The replica that is behind has lost commit markers, and the other one has removed them.
 #[test]
 fn a_merge_changes_no_outcome() {
-    let written = Written::mixed();
+    let written = LogWithTransactions::mixed();
     let ahead = written.replica(written.disk.fork());
     let valid = written.valid();
     let goal = stable_goal(&ahead.reader());

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use tidelog_engine::offline;
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::{Chain, LogId, Offset, Partition, TimestampMs};
 
@@ -322,7 +322,7 @@ fn bad_checkpoints_go_to_quarantine_also_if_the_first_new_one_fails() {
     let full = Fault::next(Operation::Rename, Failure::Io).on_path("quarantine");
     let bad = starts(&disk);
     let (log, _) = engine.open_log(UNTOUCHED, CONFIG).unwrap();
-    disk.inject(Fault { lasting: Lasting::Always, ..full });
+    disk.inject(Fault { lasting: Recurrence::Always, ..full });
     log.trim(Offset(1)).unwrap();
 
     let moved = |disk: &SimDisk| bad.iter().filter(|path| !disk.files().contains(path)).count();
@@ -339,7 +339,7 @@ fn nothing_is_recorded_while_a_log_cannot_be_listed() {
     let (disk, chain) = lost();
     let unlisted = || {
         let fault = Fault::next(Operation::List, Failure::Io).on_path("logs/7/3");
-        disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        disk.inject(Fault { lasting: Recurrence::Always, ..fault });
     };
     unlisted();
 

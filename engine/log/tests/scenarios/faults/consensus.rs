@@ -11,13 +11,13 @@ use tidelog_engine::replica::{
     verify_file,
 };
 use tidelog_engine::segment;
-use tidelog_engine::storage::sim_disk::{Crash, Lasting, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Recurrence, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position, create_dir_durably};
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset, RaftIndex, Term, TimestampMs};
 
-use super::enumeration::Ran;
+use super::enumeration::RunResult;
 use super::outcome::Outcome;
-use super::promise::{Harm, Now, Promise};
+use super::promise::{Harm, Promise, Tolerance};
 use super::world::{CONFIG, NEIGHBOUR, VICTIM, batch, data, new_identity, try_engine};
 
 #[derive(Clone, Copy)]
@@ -39,12 +39,12 @@ struct Run<'a> {
     engine: Option<Arc<Engine>>,
     groups: Vec<Group>,
     number: u64,
-    now: Now,
-    ran: Ran,
+    now: Tolerance,
+    ran: RunResult,
 }
 
 /// Runs the workload on a disk, repairs the disk and checks the result.
-pub(crate) fn run(disk: &SimDisk, harm: Harm, start_may_fall: bool, lasting: Lasting) -> Ran {
+pub(crate) fn run(disk: &SimDisk, harm: Harm, start_may_fall: bool, lasting: Recurrence) -> RunResult {
     let group = |id, log| Group {
         id: GroupId(id),
         entries: Vec::new(),
@@ -53,9 +53,9 @@ pub(crate) fn run(disk: &SimDisk, harm: Harm, start_may_fall: bool, lasting: Las
         promise: Promise::new(log),
     };
 
-    let now = Now { harm, disk_is_bad: true, start_may_fall, end_may_be_low: false };
+    let now = Tolerance { harm, disk_is_bad: true, start_may_fall, end_may_be_low: false };
     let groups = vec![group(1, VICTIM), group(2, NEIGHBOUR)];
-    let mut run = Run { disk, engine: None, groups, number: 0, now, ran: Ran::default() };
+    let mut run = Run { disk, engine: None, groups, number: 0, now, ran: RunResult::default() };
     run.all();
     run.ran.calls = disk.calls();
     run.heal(lasting);
@@ -261,7 +261,7 @@ impl Run<'_> {
                 state: writer.state(),
                 producers: ProducerTable::new(),
                 damage: writer.damage(),
-                compacted: tidelog_engine::log::compaction::Compacted::default(),
+                compacted: tidelog_engine::log::compaction::CompactionProgress::default(),
                 closed: false,
             }],
             state: bytes::Bytes::new(),
@@ -325,12 +325,12 @@ impl Run<'_> {
         Ok(files)
     }
 
-    fn heal(&mut self, lasting: Lasting) {
+    fn heal(&mut self, lasting: Recurrence) {
         self.disk.clear_faults();
         self.disk.set_free_bytes(1 << 30);
         self.now.disk_is_bad = false;
         for crash in [Crash::ProcessOnly, Crash::LoseUnsynced, Crash::LoseUnsynced] {
-            if crash != Crash::ProcessOnly || lasting == Lasting::Once {
+            if crash != Crash::ProcessOnly || lasting == Recurrence::Once {
                 self.disk.crash(crash);
             }
             self.start();

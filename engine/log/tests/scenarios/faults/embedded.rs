@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use tidelog_engine::embedded::{BatchLog, EmbeddedError, Engine};
-use tidelog_engine::log::{AppendError, Visible};
+use tidelog_engine::log::{AppendError, Visibility};
 use tidelog_engine::replica;
 use tidelog_engine::storage::OpenMode;
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk, Written};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence, SimDisk, WrittenPart};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 
-use super::enumeration::Ran;
+use super::enumeration::RunResult;
 use super::outcome::{Outcome, Outcomes};
-use super::promise::{Harm, Now, Promise};
+use super::promise::{Harm, Promise, Tolerance};
 use super::world::{CONFIG, NEIGHBOUR, NOW, VICTIM, batch, data, log_dir, new_identity, try_embedded};
 
 /// Two generations of one channel. The first is removed.
@@ -20,7 +20,7 @@ const FIRST_GENERATION: LogId = LogId { generation: Generation(8), partition: Pa
 const SECOND_GENERATION: LogId = LogId { generation: Generation(11), partition: Partition(3) };
 
 /// A log that should have been removed.
-struct Gone {
+struct RemovedLog {
     promise: Promise,
     /// Whether the removal succeeded.
     is_removed: bool,
@@ -37,25 +37,25 @@ struct Run<'a> {
     disk: &'a SimDisk,
     engine: Option<Arc<Engine>>,
     logs: Vec<Log>,
-    first_generation: Option<Gone>,
+    first_generation: Option<RemovedLog>,
     number: u64,
     /// The results that callers got for the neighbor log, and for all other logs.
     told: Outcomes,
     neighbour_told: Outcomes,
-    now: Now,
+    now: Tolerance,
     violations: Vec<String>,
     /// Number of calls before each phase.
     phases: Vec<(&'static str, usize)>,
 }
 
 /// Runs the workload on a disk, repairs the disk and checks the result.
-pub(crate) fn run(disk: &SimDisk, harm: Harm, start_may_fall: bool, lasting: Lasting) -> Ran {
+pub(crate) fn run(disk: &SimDisk, harm: Harm, start_may_fall: bool, lasting: Recurrence) -> RunResult {
     let mut run = Run::new(disk, harm, start_may_fall);
     run.all();
     let calls = disk.calls();
     run.heal(lasting);
     let Run { told, neighbour_told, violations, phases, .. } = run;
-    Ran { told, neighbour_told, violations, phases, calls }
+    RunResult { told, neighbour_told, violations, phases, calls }
 }
 
 impl<'a> Run<'a> {
@@ -68,7 +68,7 @@ impl<'a> Run<'a> {
             number: 0,
             told: Outcomes::new(),
             neighbour_told: Outcomes::new(),
-            now: Now { harm, disk_is_bad: true, start_may_fall, end_may_be_low: false },
+            now: Tolerance { harm, disk_is_bad: true, start_may_fall, end_may_be_low: false },
             violations: Vec::new(),
             phases: Vec::new(),
         }
@@ -192,7 +192,7 @@ impl<'a> Run<'a> {
     fn check(&mut self, log: usize) {
         let id = self.logs[log].promise.log;
         let Some(handle) = self.logs[log].handle.clone() else { return };
-        let now = Now { end_may_be_low: self.logs[log].read_only && self.now.disk_is_bad, ..self.now };
+        let now = Tolerance { end_may_be_low: self.logs[log].read_only && self.now.disk_is_bad, ..self.now };
         match self.logs[log].promise.check(&handle.reader(), self.disk, now) {
             Ok(told) => told.into_iter().for_each(|outcome| self.tell(id, outcome)),
             Err(violation) => self.violations.push(violation),
@@ -247,7 +247,7 @@ impl<'a> Run<'a> {
         let number = self.number;
         self.number += 1;
 
-        let base = handle.reader().seeing(Visible::Appended).end();
+        let base = handle.reader().seeing(Visibility::Appended).end();
         self.logs[log].promise.sends(base, number);
         match handle.append(&batch(number), NOW) {
             Ok(appended) => {
@@ -314,7 +314,7 @@ impl<'a> Run<'a> {
             self.tell(FIRST_GENERATION, Outcome::Refused);
         }
 
-        self.first_generation = Some(Gone { promise: gone.promise, is_removed });
+        self.first_generation = Some(RemovedLog { promise: gone.promise, is_removed });
         if let Some(Ok(read)) = reader.map(|reader| reader.read(Offset::ZERO, 1_000))
             && !read.batches.is_empty()
         {
@@ -355,10 +355,10 @@ impl<'a> Run<'a> {
     /// Leaves half a frame at the end of the victim, and a foreign file in its directory.
     fn leave_a_torn_tail(&mut self) {
         let Some(handle) = self.logs[0].handle.take() else { return };
-        let half = Fault { written: Written::Half, ..Fault::next(Operation::Write, Failure::Io) };
+        let half = Fault { written: WrittenPart::Half, ..Fault::next(Operation::Write, Failure::Io) };
         self.disk.inject(half.on_path(&log_dir(VICTIM).to_string_lossy()));
 
-        let base = handle.reader().seeing(Visible::Appended).end();
+        let base = handle.reader().seeing(Visibility::Appended).end();
         self.logs[0].promise.sends(base, self.number);
         if handle.append(&batch(self.number), NOW).is_ok() {
             self.logs[0].promise.wrote(base, self.number);
@@ -404,7 +404,7 @@ impl<'a> Run<'a> {
     }
 
     /// Repairs the disk and cuts the power. All data must be there, and the logs must work.
-    fn heal(&mut self, lasting: Lasting) {
+    fn heal(&mut self, lasting: Recurrence) {
         self.disk.clear_faults();
         self.disk.set_free_bytes(1 << 30);
         self.now.disk_is_bad = false;
@@ -415,7 +415,7 @@ impl<'a> Run<'a> {
 
             self.engine = None;
             // After a permanent fault, the disk is also repaired while the process continues.
-            if crash != Crash::ProcessOnly || lasting == Lasting::Once {
+            if crash != Crash::ProcessOnly || lasting == Recurrence::Once {
                 self.disk.crash(crash);
             }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use tidelog_engine::storage::sim_disk::{Call, Lasting, SimDisk};
+use tidelog_engine::storage::sim_disk::{Call, Recurrence, SimDisk};
 use tidelog_testkit::sized;
 
 use super::outcome::{Outcomes, Table, missing_from, rendered};
@@ -17,7 +17,7 @@ use super::{consensus, embedded};
 
 /// Result of one run of a workload.
 #[derive(Debug, Default)]
-pub(crate) struct Ran {
+pub(crate) struct RunResult {
     /// The results that callers got for the neighbor log, and for all other logs.
     pub(crate) told: Outcomes,
     pub(crate) neighbour_told: Outcomes,
@@ -29,14 +29,14 @@ pub(crate) struct Ran {
 }
 
 /// Runs on a disk, repairs it and checks the result.
-type Workload = fn(&SimDisk, Harm, bool, Lasting) -> Ran;
+type Workload = fn(&SimDisk, Harm, bool, Recurrence) -> RunResult;
 
 /// Runs a workload with a fault at one call.
 fn strike(
     workload: Workload,
     target: &Target,
     kind: Kind,
-    lasting: Lasting,
+    lasting: Recurrence,
 ) -> Result<Outcomes, Vec<String>> {
     let disk = SimDisk::new(3);
     disk.inject(kind.fault(&target.call, target.nth, lasting));
@@ -69,8 +69,8 @@ fn enumerate(workload: Workload, targets: &[Target], one_in: usize) -> (Table, V
     });
     for (target, is_shown) in calls {
         for kind in Kind::of(target.site.operation) {
-            for lasting in [Lasting::Once, Lasting::Always] {
-                if lasting == Lasting::Always && kind.harm() == Harm::Destroys {
+            for lasting in [Recurrence::Once, Recurrence::Always] {
+                if lasting == Recurrence::Always && kind.harm() == Harm::Destroys {
                     continue;
                 }
 
@@ -104,7 +104,7 @@ fn enumerate(workload: Workload, targets: &[Target], one_in: usize) -> (Table, V
 fn recorded(workload: Workload) -> Vec<Target> {
     let disk = SimDisk::new(3);
     disk.note_calls();
-    let run = workload(&disk, Harm::None, false, Lasting::Once);
+    let run = workload(&disk, Harm::None, false, Recurrence::Once);
     assert_eq!(run.violations, [""; 0], "without any fault");
     targets(&run.calls, &run.phases)
 }

@@ -28,7 +28,7 @@ pub(crate) enum Harm {
 
 /// Which deviations are allowed at present.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Now {
+pub(crate) struct Tolerance {
     pub(crate) harm: Harm,
     /// The disk is not repaired yet.
     pub(crate) disk_is_bad: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Now {
     pub(crate) end_may_be_low: bool,
 }
 
-impl Now {
+impl Tolerance {
     fn may_lose(self) -> bool {
         self.disk_is_bad || self.harm == Harm::Destroys
     }
@@ -101,7 +101,12 @@ impl Promise {
     ///
     /// While the disk is faulty, a read may fail with the unreadable range, but it must never
     /// return wrong data.
-    pub(crate) fn check(&mut self, reader: &LogReader, disk: &SimDisk, now: Now) -> Result<Outcomes, String> {
+    pub(crate) fn check(
+        &mut self,
+        reader: &LogReader,
+        disk: &SimDisk,
+        now: Tolerance,
+    ) -> Result<Outcomes, String> {
         let mut told = Outcomes::new();
         let start = reader.start().get();
         if start > self.start_asked {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use tidelog_engine::storage::Position;
-use tidelog_engine::storage::sim_disk::{Call, Failure, Fault, Lasting, Operation, Written};
+use tidelog_engine::storage::sim_disk::{Call, Failure, Fault, Operation, Recurrence, WrittenPart};
 
 use super::promise::Harm;
 use super::world::{NEIGHBOUR, VICTIM, data, log_dir, segment_path};
@@ -146,20 +146,20 @@ impl Kind {
     }
 
     /// Creates the fault for call number `nth` of this operation on this path.
-    pub(crate) fn fault(self, call: &Call, nth: u32, lasting: Lasting) -> Fault {
+    pub(crate) fn fault(self, call: &Call, nth: u32, lasting: Recurrence) -> Fault {
         let stray = |path: PathBuf, position| Failure::Misdirected { path, position: Position(position) };
         let (failure, written) = match self {
-            Self::Eio | Self::FailedSync => (Failure::Io, Written::Nothing),
-            Self::EioHalf => (Failure::Io, Written::Half),
-            Self::EioAll => (Failure::Io, Written::All),
-            Self::Short => (Failure::Short, Written::Nothing),
-            Self::Enospc => (Failure::NoSpace, Written::Nothing),
-            Self::EnospcHalf => (Failure::NoSpace, Written::Half),
-            Self::Lost => (Failure::Lost, Written::Nothing),
-            Self::IntoItself => (stray(call.path.clone(), call.position.get() / 2), Written::Nothing),
-            Self::IntoItsHead => (stray(call.path.clone(), 0), Written::Nothing),
-            Self::IntoSegment => (stray(segment_path(VICTIM, 0), 900), Written::Nothing),
-            Self::IntoNeighbour => (stray(segment_path(NEIGHBOUR, 0), 900), Written::Nothing),
+            Self::Eio | Self::FailedSync => (Failure::Io, WrittenPart::Nothing),
+            Self::EioHalf => (Failure::Io, WrittenPart::Half),
+            Self::EioAll => (Failure::Io, WrittenPart::All),
+            Self::Short => (Failure::Short, WrittenPart::Nothing),
+            Self::Enospc => (Failure::NoSpace, WrittenPart::Nothing),
+            Self::EnospcHalf => (Failure::NoSpace, WrittenPart::Half),
+            Self::Lost => (Failure::Lost, WrittenPart::Nothing),
+            Self::IntoItself => (stray(call.path.clone(), call.position.get() / 2), WrittenPart::Nothing),
+            Self::IntoItsHead => (stray(call.path.clone(), 0), WrittenPart::Nothing),
+            Self::IntoSegment => (stray(segment_path(VICTIM, 0), 900), WrittenPart::Nothing),
+            Self::IntoNeighbour => (stray(segment_path(NEIGHBOUR, 0), 900), WrittenPart::Nothing),
         };
         let path_contains = call.path.to_string_lossy().into_owned();
         Fault { operation: call.operation, path_contains, after: nth, failure, lasting, written }

@@ -5,7 +5,7 @@ use std::path::Path;
 use tidelog_engine::embedded::{BatchLog, EmbeddedError};
 use tidelog_engine::log::{AppendError, AppendStamp, LogWriter, ReadError};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, Members, ProducerTable};
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::{
     Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, RaftIndex, Term, TimestampMs,
@@ -249,7 +249,7 @@ fn checkpoint(writer: &LogWriter, index: u64) -> Checkpoint {
         state: writer.state(),
         producers: ProducerTable::new(),
         damage: vec![],
-        compacted: tidelog_engine::log::compaction::Compacted::default(),
+        compacted: tidelog_engine::log::compaction::CompactionProgress::default(),
         closed: false,
     };
     Checkpoint {
@@ -367,7 +367,7 @@ fn a_full_disk_can_be_checkpointed_and_left_again() {
     disk.set_free_bytes(1 << 30);
     assert!(engine.disk_space().reserve_held && !engine.disk_space().refuses_writes);
     disk.inject(Fault {
-        lasting: Lasting::Once,
+        lasting: Recurrence::Once,
         ..Fault::next(Operation::Create, Failure::NoSpace).on_path(".seg")
     });
     (31..=60).for_each(|index| entry(&mut writer, index));
@@ -391,7 +391,7 @@ fn a_temporarily_unreadable_last_segment_is_kept() {
     for after in 0..6 {
         let disk = disk.fork();
         let fault = Fault::next(Operation::Read, Failure::Io).on_path(&last.to_string_lossy());
-        disk.inject(Fault { after, lasting: Lasting::Always, ..fault });
+        disk.inject(Fault { after, lasting: Recurrence::Always, ..fault });
 
         let log = shared(&disk);
         assert!(log.reader().end().get() <= whole.0 + 1);

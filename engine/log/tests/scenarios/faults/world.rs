@@ -10,7 +10,7 @@ use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::{embedded, segment};
 use tidelog_wire::batch::{Batch, Codec};
 use tidelog_wire::ids::{ClusterId, Generation, Incarnation, LogId, NodeId, Offset, Partition, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(1);
 /// The log whose files get the faults.
@@ -64,7 +64,7 @@ pub(crate) fn batch(number: u64) -> Batch {
         let mut value = format!("batch {number} record {record}.").into_bytes();
         value.resize(if number.is_multiple_of(3) { 500 } else { 200 }, b'x');
         let time = TimestampMs(i64::try_from(1_000 * number).unwrap());
-        assert_eq!(builder.push(time, None, Some(&value), &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(time, None, Some(&value), &[]), Ok(PushOutcome::Taken));
     }
     builder.build(None).unwrap()
 }

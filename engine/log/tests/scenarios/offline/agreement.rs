@@ -1,7 +1,7 @@
 //! Recovery and the offline tools use one classifier. These tests cover the cases in which they used
 //! to disagree.
 
-use tidelog_engine::offline::{self, Finding, Verified, Why};
+use tidelog_engine::offline::{self, DamageCause, Finding, VerificationReport};
 use tidelog_engine::segment::frame::{FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES};
 use tidelog_engine::segment::header::SegmentHeader;
 use tidelog_engine::storage::Position;
@@ -12,7 +12,7 @@ use crate::offline::doubts::{assert_left_alone, embedded, last, mend};
 use crate::offline::repair::{bases, frames, replace, stopped};
 use crate::world::{LOG, append_durably, batch, data, empty_embedded, read_file, segment_path, shared};
 
-fn verify(disk: &SimDisk) -> Verified {
+fn verify(disk: &SimDisk) -> VerificationReport {
     let target = offline::find(disk.storage().as_ref(), data()).unwrap();
     offline::verify(disk.storage().as_ref(), &target, &mut |_| {})
 }
@@ -32,7 +32,7 @@ fn a_segment_under_a_foreign_header_keeps_its_frames() {
     replace(&disk, &segment_path(0), &[&foreign.encode(), &healthy[80..]].concat());
 
     let damage = verify(&disk).damage;
-    assert!(matches!(damage[..], [Finding { why: Why::Overwritten { .. }, .. }]), "{damage:#?}");
+    assert!(matches!(damage[..], [Finding { why: DamageCause::Overwritten { .. }, .. }]), "{damage:#?}");
     let done = mend(&disk, data(), None);
     assert!(done.left.is_empty(), "{done:#?}");
     assert!(read_file(&disk, &segment_path(0)) == healthy, "{done:#?}");
@@ -63,7 +63,7 @@ fn the_unreadable_end_of_an_embedded_log_is_no_torn_tail() {
     disk.spoil(&path, at..at + 1).unwrap();
     let verified = verify(&disk);
     assert_eq!(verified.torn, []);
-    let is_told = |one: &Finding| one.path == path && matches!(one.why, Why::Unreadable { .. });
+    let is_told = |one: &Finding| one.path == path && matches!(one.why, DamageCause::Unreadable { .. });
     assert!(verified.damage.iter().any(is_told), "{verified:#?}");
     assert_eq!(shared(&disk).1.read_only, Some(path));
 }

@@ -1,6 +1,6 @@
 use std::ops::{ControlFlow, Range};
 
-use tidelog_engine::offline::{self, Dumped, Why};
+use tidelog_engine::offline::{self, DamageCause, DumpItem};
 use tidelog_engine::replica::LogConfig;
 use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::SimDisk;
@@ -112,11 +112,11 @@ fn a_dump_goes_past_damage_and_says_so() {
         let mut damage = Vec::new();
         offline::dump(storage.as_ref(), &target.logs[0], &wanted, &mut |_| {}, &mut |dumped| {
             match dumped {
-                Dumped::Batch { bytes, .. } => {
+                DumpItem::Batch { bytes, .. } => {
                     batches.push(Batch::parse(bytes, BatchLimits::CAP).unwrap().base_offset().unwrap().get());
                 }
-                Dumped::Damage(finding) => damage.push(finding.why),
-                Dumped::Removed { .. } => panic!("not compacted"),
+                DumpItem::Damage(finding) => damage.push(finding.why),
+                DumpItem::Removed { .. } => panic!("not compacted"),
             }
             ControlFlow::Continue(())
         })
@@ -127,7 +127,7 @@ fn a_dump_goes_past_damage_and_says_so() {
     let (batches, damage) = dumped(Offset(0)..Offset(u64::MAX));
     let expected: Vec<u64> = (0..50).map(|at| 2 * at).filter(|base| *base != 6).collect();
     assert_eq!(batches, expected);
-    assert!(matches!(damage[..], [Why::Frame(_)]), "{damage:?}");
+    assert!(matches!(damage[..], [DamageCause::Frame(_)]), "{damage:?}");
     let (batches, damage) = dumped(Offset(21)..Offset(25));
     assert_eq!((batches, damage), (vec![20, 22, 24], vec![]));
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
 use tidelog_engine::offline::repair::{Action, Plan, plan, repair};
-use tidelog_engine::offline::{self, Dumped, Finding, NotJudged, Why};
+use tidelog_engine::offline::{self, DamageCause, DumpItem, Finding, UnjudgedPart};
 use tidelog_engine::replica::{Checkpoint, LogConfig, Members};
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
@@ -85,18 +85,18 @@ fn without_a_checkpoint_no_tail_is_cut_that_has_intact_frames_in_it() {
     disk.flip_bit(&last(&disk), Position(frame.start + 70), 2).unwrap();
 
     disk.inject(Fault {
-        lasting: tidelog_engine::storage::sim_disk::Lasting::Always,
+        lasting: tidelog_engine::storage::sim_disk::Recurrence::Always,
         ..Fault::next(Operation::List, Failure::Io).on_path("checkpoints")
     });
 
     let damage = verify(&disk, data());
-    assert!(damage.iter().any(|one| matches!(one.why, Why::Unreadable { .. })), "{damage:#?}");
+    assert!(damage.iter().any(|one| matches!(one.why, DamageCause::Unreadable { .. })), "{damage:#?}");
     assert_left_alone(&disk, data());
     disk.clear_faults();
 
     remove_all(&disk, &data().join("checkpoints"));
     let left = assert_left_alone(&disk, data());
-    assert!(matches!(left[..], [Finding { why: Why::FramesBehind { .. }, .. }]), "{left:#?}");
+    assert!(matches!(left[..], [Finding { why: DamageCause::FramesBehind { .. }, .. }]), "{left:#?}");
 }
 
 /// Regression: a repair cut a torn tail with intact frames and ignored the healthy copy.
@@ -115,7 +115,7 @@ fn a_torn_tail_is_filled_from_the_copy_before_it_is_cut() {
         disk.flip_bit(&path, Position(all[all.len() - 3].start + at), 2).unwrap();
 
         let left = assert_left_alone(&disk, Path::new("/bare"));
-        assert!(matches!(left[..], [Finding { why: Why::FramesBehind { .. }, .. }]), "{left:#?}");
+        assert!(matches!(left[..], [Finding { why: DamageCause::FramesBehind { .. }, .. }]), "{left:#?}");
         let done = mend(&disk, Path::new("/bare"), Some(&other().join("logs/7/3")));
         assert!(done.left.is_empty(), "{done:#?}");
         assert!(read_file(&disk, &path) == healthy, "{done:#?}");
@@ -141,7 +141,7 @@ fn a_tail_that_the_copy_may_have_is_neither_filled_nor_cut() {
     disk.flip_bit(&path, Position(bad.start + 10), 2).unwrap();
     let done = mend(&disk, data(), Some(other()));
     assert!(done.steps.is_empty(), "{done:#?}");
-    assert!(matches!(done.left[..], [Finding { why: Why::CopyGoesOn { .. }, .. }]), "{done:#?}");
+    assert!(matches!(done.left[..], [Finding { why: DamageCause::CopyGoesOn { .. }, .. }]), "{done:#?}");
     let cut = mend(&disk, data(), None);
     assert!(matches!(cut.steps[0].action, Action::CutTail { offsets: None, .. }), "{cut:#?}");
 }
@@ -190,7 +190,7 @@ fn a_last_frame_that_may_be_written_ahead_is_filled_or_left_but_not_cut() {
             let start = frames(&disk, &path).last().unwrap().start;
             disk.flip_bit(&path, Position(start + byte), 1).unwrap();
             let left = assert_left_alone(&disk, data());
-            assert!(matches!(left[..], [Finding { why: Why::MayBeAcknowledged, .. }]), "{left:#?}");
+            assert!(matches!(left[..], [Finding { why: DamageCause::MayBeAcknowledged, .. }]), "{left:#?}");
 
             let done = mend(&disk, data(), Some(other()));
             let records = Some(Offset(2 * until - 2)..Offset(2 * until));
@@ -225,7 +225,7 @@ fn a_last_frame_is_not_filled_from_a_copy_with_another_entry_there() {
     let done = mend(&disk, data(), Some(other()));
 
     assert!(done.steps.is_empty(), "{done:#?}");
-    assert!(matches!(done.left[..], [Finding { why: Why::MayBeAcknowledged, .. }]), "{done:#?}");
+    assert!(matches!(done.left[..], [Finding { why: DamageCause::MayBeAcknowledged, .. }]), "{done:#?}");
 }
 
 /// Regression: the footer behind a torn tail got a label too, and hid the tail from the checks of the last part. So
@@ -259,7 +259,7 @@ fn a_segment_whose_beginning_is_zeroed_may_have_been_acknowledged() {
     replace(&disk, &path, &bytes);
 
     let left = assert_left_alone(&disk, data());
-    assert!(matches!(left[..], [Finding { why: Why::MayBeAcknowledged, .. }]), "{left:#?}");
+    assert!(matches!(left[..], [Finding { why: DamageCause::MayBeAcknowledged, .. }]), "{left:#?}");
 
     disk.flip_bit(&first, Position(frames(&disk, &first)[3].start + 100), 1).unwrap();
     let done = mend(&disk, data(), Some(other()));
@@ -302,7 +302,7 @@ fn the_owner_of_a_bare_copy_is_not_decided_by_its_first_file() {
     assert!(matches!(&damage[..], [one] if one.path == bare.join(&name)), "{damage:#?}");
 
     let left = assert_left_alone(&disk, &bare);
-    assert!(matches!(left[..], [Finding { why: Why::OtherSegment { .. }, .. }]), "{left:#?}");
+    assert!(matches!(left[..], [Finding { why: DamageCause::OtherSegment { .. }, .. }]), "{left:#?}");
     let done = mend(&disk, &bare, Some(&other().join("logs/7/3")));
     assert!(done.left.is_empty(), "{done:#?}");
     assert!(read_file(&disk, &bare.join(&name)) == healthy);
@@ -324,7 +324,7 @@ fn segments_of_another_cluster_than_the_identity_are_left() {
     }
 
     let left = assert_left_alone(&disk, data());
-    assert!(left.iter().all(|one| matches!(one.why, Why::OtherSegment { .. })), "{left:#?}");
+    assert!(left.iter().all(|one| matches!(one.why, DamageCause::OtherSegment { .. })), "{left:#?}");
 }
 
 /// Regression: a repair overwrote the footer of a newer release with its own.
@@ -348,7 +348,7 @@ fn what_a_newer_release_wrote_is_not_touched() {
     // Other damage exists that could be repaired.
     disk.flip_bit(&segment_path(bases(&disk)[1]), Position(33), 2).unwrap();
     let left = assert_left_alone(&disk, data());
-    assert!(left.iter().any(|one| matches!(one.why, Why::Footer(_))), "{left:#?}");
+    assert!(left.iter().any(|one| matches!(one.why, DamageCause::Footer(_))), "{left:#?}");
 
     let disk = stopped();
     let newest = disk.files().into_iter().rfind(|path| path.starts_with(data().join("checkpoints"))).unwrap();
@@ -372,7 +372,8 @@ fn a_refused_sector_costs_what_it_holds_and_can_be_filled() {
 
     let damage = verify(&disk, data());
     assert!(damage.iter().any(|one| one.path == path), "{damage:#?}");
-    let told = |one: &Finding| matches!(&one.why, Why::Unreadable { error } if error.contains("os error 5"));
+    let told =
+        |one: &Finding| matches!(&one.why, DamageCause::Unreadable { error } if error.contains("os error 5"));
     assert!(damage.iter().any(told), "{damage:#?}");
     let done = mend(&disk, data(), Some(other()));
     assert!(done.left.is_empty(), "{done:#?}");
@@ -421,9 +422,9 @@ fn a_lone_segment_with_a_bad_header_is_dumped_with_its_damage() {
     let all = Offset(0)..Offset(u64::MAX);
     offline::dump(disk.storage().as_ref(), &target.logs[0], &all, &mut |_| {}, &mut |dumped| {
         match dumped {
-            Dumped::Batch { .. } => batches += 1,
-            Dumped::Damage(_) => damage += 1,
-            Dumped::Removed { .. } => panic!("not compacted"),
+            DumpItem::Batch { .. } => batches += 1,
+            DumpItem::Damage(_) => damage += 1,
+            DumpItem::Removed { .. } => panic!("not compacted"),
         }
         ControlFlow::Continue(())
     })
@@ -438,7 +439,7 @@ fn a_dump_reads_a_segment_when_its_turn_comes() {
     let target = offline::find(disk.storage().as_ref(), data()).unwrap();
     let mut read = 0;
     let all = Offset(0)..Offset(u64::MAX);
-    let out = &mut |_: Dumped<'_>| ControlFlow::Break(());
+    let out = &mut |_: DumpItem<'_>| ControlFlow::Break(());
     offline::dump(disk.storage().as_ref(), &target.logs[0], &all, &mut |bytes| read += bytes, out).unwrap();
     assert_eq!(read, 0);
 }
@@ -476,7 +477,7 @@ fn a_lost_log_and_a_bad_identity_are_findings() {
     remove_all(&disk, &data().join("logs/7/3"));
     for asked in [data().to_path_buf(), data().join("logs")] {
         let damage = verify(&disk, &asked);
-        assert!(matches!(damage[..], [Finding { why: Why::Missing, .. }]), "{damage:#?}");
+        assert!(matches!(damage[..], [Finding { why: DamageCause::Missing, .. }]), "{damage:#?}");
     }
 
     let disk = stopped();
@@ -493,7 +494,7 @@ fn a_copy_that_cannot_be_opened_is_told_and_one_that_is_not_needed_is_not_read()
     let disk = stopped();
     let path = segment_path(0);
     let fault = Fault::next(Operation::Open, Failure::Io).on_path("other/logs/7/3/00000000000000000000.seg");
-    disk.inject(Fault { lasting: tidelog_engine::storage::sim_disk::Lasting::Always, ..fault });
+    disk.inject(Fault { lasting: tidelog_engine::storage::sim_disk::Recurrence::Always, ..fault });
     assert_eq!(planned(&disk, data(), Some(other())), Plan::default());
     disk.flip_bit(&path, Position(frames(&disk, &path)[3].start + 70), 2).unwrap();
     let done = planned(&disk, data(), Some(other()));
@@ -618,19 +619,19 @@ fn what_only_a_checkpoint_says_is_named_where_there_is_none() {
     let first = lone(bases(&disk)[0]);
     let open = lone(*bases(&disk).last().unwrap());
     assert_eq!(not_judged(&disk, &first), [], "the footer is sufficient to judge one file");
-    assert_eq!(not_judged(&disk, &open), [(open.clone(), NotJudged::Tail)]);
+    assert_eq!(not_judged(&disk, &open), [(open.clone(), UnjudgedPart::Tail)]);
 
     disk.storage().remove(&open).unwrap();
-    assert_eq!(not_judged(&disk, &copy), [(copy.clone(), NotJudged::Ends)]);
+    assert_eq!(not_judged(&disk, &copy), [(copy.clone(), UnjudgedPart::Ends)]);
     remove_all(&disk, &data().join("checkpoints"));
-    assert_eq!(not_judged(&disk, data()), [(segment_path(0).parent().unwrap().into(), NotJudged::Ends)]);
+    assert_eq!(not_judged(&disk, data()), [(segment_path(0).parent().unwrap().into(), UnjudgedPart::Ends)]);
 
     let disk = embedded();
     let copy = bare(&disk);
     assert_eq!(not_judged(&disk, data()), []);
     assert_eq!(not_judged(&disk, &copy), [], "its frames record how far it was durable");
     disk.storage().remove(&copy.join(segment_path(0).file_name().unwrap())).unwrap();
-    let start = NotJudged::Start { first: Offset(bases(&disk)[1]) };
+    let start = UnjudgedPart::Start { first: Offset(bases(&disk)[1]) };
     assert_eq!(not_judged(&disk, &copy), [(copy.clone(), start)]);
 }
 

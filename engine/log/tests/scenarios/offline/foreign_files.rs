@@ -2,7 +2,7 @@
 
 use std::ops::{ControlFlow, Range};
 
-use tidelog_engine::offline::{self, Dumped};
+use tidelog_engine::offline::{self, DumpItem};
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::{LogId, Offset, Partition, TimestampMs};
@@ -19,7 +19,7 @@ fn dumped(disk: &SimDisk) -> Vec<Range<Offset>> {
     let mut found = Vec::new();
     let all = Offset::ZERO..Offset(u64::MAX);
     offline::dump(storage.as_ref(), &target.logs[0], &all, &mut |_| {}, &mut |dumped| {
-        if let Dumped::Batch { bytes, .. } = dumped {
+        if let DumpItem::Batch { bytes, .. } = dumped {
             let batch = tidelog_wire::batch::Batch::parse(bytes, tidelog_wire::batch::BatchLimits::default());
             let batch = batch.unwrap();
             let base = batch.base_offset().unwrap();

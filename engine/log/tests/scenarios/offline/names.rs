@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tidelog_engine::offline::Why;
+use tidelog_engine::offline::DamageCause;
 use tidelog_engine::offline::repair::{Action, Step};
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{OpenMode, Position};
@@ -118,7 +118,8 @@ fn of_two_files_that_claim_one_place_neither_gets_it() {
             let done = mend(&disk, data(), None);
             assert_eq!(done.steps, [], "{done:#?}");
             for path in [&stale, &full] {
-                let is_named = done.left.iter().any(|left| left.path == *path && left.why == Why::Name);
+                let is_named =
+                    done.left.iter().any(|left| left.path == *path && left.why == DamageCause::Name);
                 assert!(is_named && disk.files().contains(path), "{done:#?}");
             }
         }

@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
 use tidelog_engine::log::ReadError;
-use tidelog_engine::offline::repair::{Action, Plan, RepairError, Repaired, plan, repair};
+use tidelog_engine::offline::repair::{Action, Plan, RepairError, RepairOutcome, plan, repair};
 use tidelog_engine::offline::{self, Detail, Label, Part};
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
@@ -82,7 +82,7 @@ fn planned(disk: &SimDisk, copy: bool) -> Plan {
     plan(storage.as_ref(), &target, from.as_ref(), &mut |_| {})
 }
 
-fn mend(disk: &SimDisk, copy: bool) -> Result<Repaired, RepairError> {
+fn mend(disk: &SimDisk, copy: bool) -> Result<RepairOutcome, RepairError> {
     repair(disk.storage().as_ref(), data(), copy.then(other), TimestampMs(2_000), &mut |_| {})
 }
 

@@ -3,7 +3,8 @@ use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
 use tidelog_engine::offline::{
-    self, Context, Detail, Dumped, Label, NotJudged, Part, SegmentMap, Target, Verified, Why,
+    self, Context, DamageCause, Detail, DumpItem, Label, Part, SegmentMap, Target, UnjudgedPart,
+    VerificationReport,
 };
 use tidelog_engine::replica::{Checkpoint, Members};
 use tidelog_engine::segment::header::HeaderFault;
@@ -29,7 +30,7 @@ fn target(disk: &SimDisk) -> Target {
     offline::find(disk.storage().as_ref(), data()).unwrap()
 }
 
-fn verify(disk: &SimDisk) -> Verified {
+fn verify(disk: &SimDisk) -> VerificationReport {
     offline::verify(disk.storage().as_ref(), &target(disk), &mut |_| {})
 }
 
@@ -74,7 +75,7 @@ fn truncate(disk: &SimDisk, path: &Path, len: u64) {
 }
 
 #[track_caller]
-fn only_damage(disk: &SimDisk) -> (PathBuf, Range<u64>, Option<Range<Offset>>, Why) {
+fn only_damage(disk: &SimDisk) -> (PathBuf, Range<u64>, Option<Range<Offset>>, DamageCause) {
     let mut damage = verify(disk).damage;
     assert_eq!(damage.len(), 1, "{damage:#?}");
     let one = damage.remove(0);
@@ -133,14 +134,14 @@ fn a_flipped_bit_in_header_index_or_footer_is_named_and_costs_no_records() {
     let len = u64::try_from(read_file(&disk, &path).len()).unwrap();
     for at in [len - 64 - 24, len - 64, len - 30, len - 1] {
         disk.flip_bit(&path, Position(at), 0).unwrap();
-        assert_eq!(only_damage(&disk), (path.clone(), at..at + 1, None, Why::Seal));
+        assert_eq!(only_damage(&disk), (path.clone(), at..at + 1, None, DamageCause::Seal));
         disk.flip_bit(&path, Position(at), 0).unwrap();
     }
 
     disk.flip_bit(&path, Position(50), 0).unwrap();
     let (found, bytes, offsets, why) = only_damage(&disk);
     assert_eq!((found, bytes, offsets), (path, 0..80, None));
-    assert!(matches!(why, Why::Header(HeaderFault::Checksum { .. })), "{why:?}");
+    assert!(matches!(why, DamageCause::Header(HeaderFault::Checksum { .. })), "{why:?}");
 }
 
 #[test]
@@ -171,17 +172,17 @@ fn a_cut_tail_is_named_wherever_the_cut_goes_through() {
 
     let disk = stopped();
     truncate(&disk, &path, len - 10);
-    assert_eq!(only_damage(&disk), (path.clone(), len - 10..len, None, Why::NoFooter));
+    assert_eq!(only_damage(&disk), (path.clone(), len - 10..len, None, DamageCause::NoFooter));
 
     let disk = stopped();
     truncate(&disk, &path, last.end);
-    assert_eq!(only_damage(&disk), (path.clone(), last.end..len, None, Why::NoFooter));
+    assert_eq!(only_damage(&disk), (path.clone(), last.end..len, None, DamageCause::NoFooter));
 
     let disk = stopped();
     truncate(&disk, &path, last.start);
     assert_eq!(
         only_damage(&disk),
-        (path.clone(), last.start..last.start, Some(records.clone()), Why::CutShort)
+        (path.clone(), last.start..last.start, Some(records.clone()), DamageCause::CutShort)
     );
 
     let disk = stopped();
@@ -193,7 +194,7 @@ fn a_cut_tail_is_named_wherever_the_cut_goes_through() {
     let disk = stopped();
     let (last, records) = frames(&disk, &active).last().unwrap().clone();
     truncate(&disk, &active, last.start);
-    assert_eq!(only_damage(&disk), (active, last.start..last.end, Some(records), Why::CutShort));
+    assert_eq!(only_damage(&disk), (active, last.start..last.end, Some(records), DamageCause::CutShort));
 }
 
 #[test]
@@ -214,7 +215,7 @@ fn swapped_frames_are_told_where_they_belong() {
 
     let damage = verify(&disk).damage;
     let found: Vec<_> = damage.iter().map(|finding| (finding.bytes.clone(), finding.why.clone())).collect();
-    let why = |belongs: u64, at: usize| Why::Displaced { belongs, offsets: all[at].1.clone() };
+    let why = |belongs: u64, at: usize| DamageCause::Displaced { belongs, offsets: all[at].1.clone() };
     let belong = [why(other.start, 4), why(one.start, 1)];
     assert_eq!(found, [one, other].into_iter().zip(belong).collect::<Vec<_>>());
 }
@@ -238,7 +239,7 @@ fn a_segment_of_another_log_is_foreign_and_its_place_is_empty() {
     assert_eq!(damage.len(), 1, "{damage:#?}");
     assert_eq!(damage[0].bytes, 0..u64::try_from(copied.len()).unwrap());
     assert_eq!(damage[0].offsets, Some(Offset(0)..Offset(bases(&disk)[1])));
-    assert!(matches!(damage[0].why, Why::OtherSegment { log, .. } if log == other));
+    assert!(matches!(damage[0].why, DamageCause::OtherSegment { log, .. } if log == other));
 }
 
 #[test]
@@ -250,7 +251,7 @@ fn missing_and_strange_files_are_named() {
     let damage = only_damage(&disk);
     assert_eq!(
         damage,
-        (segment_path(bases[1]), 0..0, Some(Offset(bases[1])..Offset(bases[2])), Why::Missing)
+        (segment_path(bases[1]), 0..0, Some(Offset(bases[1])..Offset(bases[2])), DamageCause::Missing)
     );
 
     let disk = stopped();
@@ -258,13 +259,13 @@ fn missing_and_strange_files_are_named() {
     disk.storage().remove(&segment_path(active)).unwrap();
     assert_eq!(
         only_damage(&disk),
-        (segment_path(active), 0..0, Some(Offset(active)..Offset(100)), Why::Missing)
+        (segment_path(active), 0..0, Some(Offset(active)..Offset(100)), DamageCause::Missing)
     );
 
     let disk = stopped();
     let foreign = data().join("logs/7/3/notes.txt");
     disk.storage().open(&foreign, OpenMode::CreateNew).unwrap();
-    assert_eq!(only_damage(&disk), (foreign, 0..0, None, Why::Name));
+    assert_eq!(only_damage(&disk), (foreign, 0..0, None, DamageCause::Name));
 }
 
 /// Everything above the checkpoint is in the raft log. Whatever its state, it is not damage.
@@ -312,7 +313,7 @@ fn a_tail_that_may_be_written_ahead_is_torn_only_if_the_file_ends_inside_its_las
         let not_judged: Vec<_> = verified.not_judged.iter().map(|log| log.what).collect();
         assert_eq!(
             not_judged,
-            Vec::from_iter(byte.map(|_| NotJudged::Ahead { position })),
+            Vec::from_iter(byte.map(|_| UnjudgedPart::Ahead { position })),
             "{nth}, {byte:?}"
         );
         assert_eq!((verified.damage.len(), verified.torn.len()), (0, usize::from(byte.is_none())));
@@ -321,8 +322,8 @@ fn a_tail_that_may_be_written_ahead_is_torn_only_if_the_file_ends_inside_its_las
         let mut damage = 0;
         let all = Offset(0)..Offset(u64::MAX);
         offline::dump(disk.storage().as_ref(), &target(&disk).logs[0], &all, &mut |_| {}, &mut |dumped| {
-            batches += usize::from(matches!(dumped, Dumped::Batch { .. }));
-            damage += usize::from(matches!(dumped, Dumped::Damage(_)));
+            batches += usize::from(matches!(dumped, DumpItem::Batch { .. }));
+            damage += usize::from(matches!(dumped, DumpItem::Damage(_)));
             ControlFlow::Continue(())
         })
         .unwrap();

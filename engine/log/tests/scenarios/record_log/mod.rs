@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use tidelog_engine::directory::NewIdentity;
 use tidelog_engine::embedded::{EmbeddedError, Engine};
 use tidelog_engine::log::AppendError;
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_engine::{Codec, Error, Log, NewRecord, Retention};
 use tidelog_testkit::eventually;
 
@@ -236,7 +236,7 @@ fn dropping_a_log_with_a_failing_disk_does_not_panic() {
     let disk = formatted(7);
     let log = open(&disk);
     log.append(["paid"]).unwrap();
-    disk.inject(Fault { lasting: Lasting::Always, ..Fault::next(Operation::Write, Failure::Io) });
+    disk.inject(Fault { lasting: Recurrence::Always, ..Fault::next(Operation::Write, Failure::Io) });
     drop(log);
     disk.clear_faults();
     disk.crash(Crash::LoseUnsynced);

@@ -8,7 +8,7 @@ use tidelog_engine::directory::{Clock, Options};
 use tidelog_engine::embedded::Engine;
 use tidelog_engine::embedded::ids::TimestampMs;
 use tidelog_engine::storage::Position;
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_engine::{Error, Log, Retention};
 
 use super::{open_in, values};
@@ -75,7 +75,7 @@ fn an_append_that_cannot_remove_old_records_appends_nothing() {
     append().unwrap();
     append().unwrap();
     disk.inject(Fault {
-        lasting: Lasting::Always,
+        lasting: Recurrence::Always,
         ..Fault::next(Operation::Create, Failure::Io).on_path("checkpoints")
     });
 
@@ -107,7 +107,7 @@ fn a_log_whose_old_records_cannot_be_removed_can_be_read() {
 
     drop(log);
     disk.inject(Fault {
-        lasting: Lasting::Always,
+        lasting: Recurrence::Always,
         ..Fault::next(Operation::Create, Failure::Io).on_path("checkpoints")
     });
 
@@ -249,7 +249,7 @@ fn nothing_is_removed_from_a_log_with_an_unreadable_end() {
     clock.set(2_000);
     let newest = segment_path(1);
     disk.inject(Fault {
-        lasting: Lasting::Always,
+        lasting: Recurrence::Always,
         ..Fault::next(Operation::Open, Failure::Io).on_path(newest.to_str().unwrap())
     });
 

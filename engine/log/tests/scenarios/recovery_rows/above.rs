@@ -6,13 +6,13 @@ use tidelog_engine::storage::sim_disk::{Crash, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 
 use super::{
-    Reopened, Rows, bases, crashed, pieces, read_around, refuse, reopen, rewrite_footer, rewrite_header,
+    ReopenedLog, Rows, bases, crashed, pieces, read_around, refuse, reopen, rewrite_footer, rewrite_header,
     shift_last_offset,
 };
 use crate::world::{CONFIG, LOG, append, engine, formatted, log_files, make_checkpoint, segment_path};
 
 /// After the entries are applied again, the files must equal those of an undisturbed log.
-fn heals(mut log: Reopened, disk: &SimDisk, from: u64, last: u64) -> Rows {
+fn heals(mut log: ReopenedLog, disk: &SimDisk, from: u64, last: u64) -> Rows {
     append(&mut log.writer, from..=last);
     let (untouched, _) = crashed(last, last);
     assert_eq!(log_files(disk), log_files(&untouched));

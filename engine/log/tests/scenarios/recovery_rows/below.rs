@@ -7,7 +7,7 @@ use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::{Offset, TimestampMs};
 
 use super::{
-    Reopened, Rows, bases, crashed, only_range, pieces, read_around, refuse, reopen, rewrite_footer,
+    ReopenedLog, Rows, bases, crashed, only_range, pieces, read_around, refuse, reopen, rewrite_footer,
     rewrite_header, shift_last_offset,
 };
 use crate::world::{
@@ -15,7 +15,7 @@ use crate::world::{
 };
 
 /// Everything except `lost` is readable, and the log takes appends.
-fn lost_only(mut log: Reopened, lost: std::ops::Range<u64>) -> Rows {
+fn lost_only(mut log: ReopenedLog, lost: std::ops::Range<u64>) -> Rows {
     append(&mut log.writer, 61..=62);
     let (offsets, errors) = read_around(&log.reader());
     let expected = (0..124).filter(|offset| !lost.contains(offset)).collect();

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use tidelog_engine::log::recovery::table::TABLE;
 use tidelog_engine::log::{LogError, LogReader, LogRecovery, LogWriter, ReadError};
 use tidelog_engine::replica::{Engine, LogState};
-use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, Recurrence, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::Offset;
 
@@ -118,16 +118,16 @@ pub(crate) fn crashed(at: u64, last: u64) -> (SimDisk, LogState) {
 }
 
 /// Result of opening a damaged log.
-pub(crate) struct Reopened {
+pub(crate) struct ReopenedLog {
     pub(crate) engine: std::sync::Arc<Engine>,
     pub(crate) writer: LogWriter,
     pub(crate) recovery: LogRecovery,
 }
 
-pub(crate) fn reopen(disk: &SimDisk, state: &LogState) -> Reopened {
+pub(crate) fn reopen(disk: &SimDisk, state: &LogState) -> ReopenedLog {
     let engine = engine(disk);
     let (writer, recovery) = open(&engine, Some(state));
-    Reopened { engine, writer, recovery }
+    ReopenedLog { engine, writer, recovery }
 }
 
 pub(super) fn refused(disk: &SimDisk, state: &LogState) -> (LogError, Rows) {
@@ -136,7 +136,7 @@ pub(super) fn refused(disk: &SimDisk, state: &LogState) -> (LogError, Rows) {
     (error, all_rows(&engine))
 }
 
-impl Reopened {
+impl ReopenedLog {
     /// The rows that applied when the log was opened and later.
     pub(super) fn rows(&self) -> Rows {
         let mut rows = all_rows(&self.engine);
@@ -232,7 +232,7 @@ pub(super) fn shift_last_offset(footer: &mut [u8], by: i64) {
 
 /// Every operation of this kind on the path fails until the faults are cleared.
 pub(crate) fn refuse(disk: &SimDisk, operation: Operation, path: &str) {
-    let fault = Fault { lasting: Lasting::Always, ..Fault::next(operation, Failure::Io).on_path(path) };
+    let fault = Fault { lasting: Recurrence::Always, ..Fault::next(operation, Failure::Io).on_path(path) };
     disk.inject(fault);
 }
 

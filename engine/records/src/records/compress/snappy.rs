@@ -1,4 +1,7 @@
-//! Snappy in the framing of Kafka's Java client, and raw blocks.
+//! The snappy codec.
+//!
+//! Clients use snappy in two forms: in the framing of Kafka's Java client, or as a raw block. This module
+//! reads both forms, and writes the framing of the Java client.
 
 use bytes::{Buf, Bytes};
 

@@ -68,13 +68,13 @@ struct Header<'a> {
     value: Option<Data<'a>>,
 }
 
-/// A string, or an [`Encoded`].
+/// A string, or an [`EncodedBytes`].
 struct Data<'a>(Cow<'a, [u8]>);
 
 /// Any bytes.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Encoded<'a> {
+#[serde(rename = "Encoded", deny_unknown_fields)]
+struct EncodedBytes<'a> {
     #[serde(borrow)]
     base64: Cow<'a, str>,
     /// If present, it must be the same bytes.
@@ -162,8 +162,8 @@ impl<'de> Visitor<'de> for DataVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, from: A) -> Result<Self::Value, A::Error> {
-        let Encoded { base64, text, length, whole } = Encoded::deserialize(MapAccessDeserializer::new(from))
-            .map_err(|error| {
+        let EncodedBytes { base64, text, length, whole } =
+            EncodedBytes::deserialize(MapAccessDeserializer::new(from)).map_err(|error| {
                 A::Error::custom(format_args!(
                     "an object stands for bytes, so send JSON as a string: {error}"
                 ))
@@ -187,6 +187,6 @@ impl JsonSchema for Data<'_> {
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "anyOf": [{ "type": "string" }, generator.subschema_for::<Encoded<'_>>()] })
+        json_schema!({ "anyOf": [{ "type": "string" }, generator.subschema_for::<EncodedBytes<'_>>()] })
     }
 }

@@ -47,7 +47,7 @@ fn user_table(visit: &Visit, users: &[String]) -> Markup {
         }
     };
     html! {
-        (section("Users", "They log in with a password, here and in Kafka clients."))
+        (section("Users", "Users log in with a password, both to this console and from Kafka clients."))
         (pager.table("Users", &[Text("User"), Actions], &rows, widgets::blank(visit, "There are no users.")))
     }
 }
@@ -78,7 +78,7 @@ fn rule_table(visit: &Visit, rules: &[Acl]) -> Markup {
     let columns =
         [Text("Principal"), Text("Effect"), Text("Operations"), Text("Resource"), Text("From"), Actions];
     html! {
-        (section("Permissions", "Any denial wins. No rule concerns the administrators in the configuration of the nodes."))
+        (section("Permissions", "A denial overrides every permission. No rule applies to the administrators that `access.admins` names in the configuration of the nodes."))
         (pager.table("Permissions", &columns, &rows, widgets::blank(visit, "There are no permissions.")))
     }
 }
@@ -103,8 +103,9 @@ pub(super) async fn set_user_form(visit: &Visit) -> Result<Page, Problem> {
         return form_page(visit, "Add a user", &fields, Button::Primary("Add the user"));
     }
 
-    let warning =
-        Tone::Warn.notice("All connections and logins of this user end, until they use the new password.");
+    let warning = Tone::Warn.notice(
+        "This ends all connections and logins of this user. Clients must log in again with the new password.",
+    );
     let fields = html! { (hidden("name", name)) (warning) (passwords) };
     let title = format!("Change the password of {name}");
     form_page(visit, &title, &fields, Button::Primary("Change the password"))
@@ -133,7 +134,7 @@ pub(super) async fn remove_user_form(visit: &Visit) -> Result<Page, Problem> {
     let name = visit.fields.text("name");
     let fields = html! {
         (hidden("name", name))
-        (Tone::Bad.notice("This removes the user with all permissions of this user. Denials stay. Open connections and logins end."))
+        (Tone::Bad.notice("This removes the user and all permissions of this user. Rules that deny the user something stay. Open connections and logins end."))
         @if visit.caller.name() == Some(name) { (Tone::Warn.notice("You are logged in as this user.")) }
     };
     form_page(visit, &format!("Remove the user {name}"), &fields, Button::Danger("Remove the user"))
@@ -188,10 +189,13 @@ pub(super) async fn allow_form(visit: &Visit) -> Result<Page, Problem> {
     let resource = Field::new(
         "resource",
         "Resource",
-        "`channel:NAME`, `group:NAME`, `transaction:NAME` or `cluster`. A `*` at the end stands for any rest.",
+        "`channel:NAME`, `group:NAME`, `transaction:NAME` or `cluster`. A name that ends with `*` matches all names with that prefix.",
     );
-    let from =
-        Field::new("from", "From", "An IP address or a network. Without one, the rule holds everywhere.");
+    let from = Field::new(
+        "from",
+        "From",
+        "An IP address or a network. If empty, the rule applies to clients at any address.",
+    );
     let effect = effect(visit)?;
     let is_ticked = |operation: Operation| (operation, visit.fields.is_ticked("operation", operation.name()));
     let fields = html! {

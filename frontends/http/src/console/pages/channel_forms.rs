@@ -60,13 +60,13 @@ pub(super) async fn create_form(visit: &Visit) -> Result<Page, Problem> {
     let settings = Field::new(
         "settings",
         "Settings",
-        "One `NAME=VALUE` in each line, as in Kafka or with a unit. You can change them later.",
+        "One `NAME=VALUE` in each line, with the names of Kafka's topic settings. A time or a size may have a unit. You can change the settings later.",
     );
     let fields = html! {
         (Field::new("name", "Name", "Up to 249 letters, digits, `.`, `_` and `-`.").required().text(visit))
         div.columns {
             (Field::new("partitions", "Partitions", "You can add more later.").value("1").required().number(visit))
-            (Field::new("replicas", "Replicas", "With 1, a lost disk loses the records.").choice(visit, &replicas))
+            (Field::new("replicas", "Replicas", "The number of copies of each record. With 1, the loss of one disk loses the records.").choice(visit, &replicas))
         }
         (settings.placeholder("retention.ms=7 days").lines(visit, 3))
     };
@@ -105,7 +105,7 @@ pub(super) async fn configure_form(visit: &Visit) -> Result<Page, Problem> {
     let partitions = Field::new("partitions", "Partitions", "You can add partitions, but never remove them.");
     let fields = html! {
         p {
-            "An empty field has its default. You can write " code { "7 days" } ", " code { "1 GiB" } " or " code { "no limit" } ". "
+            "Leave a field empty to use its default. You can write " code { "7 days" } ", " code { "1 GiB" } " or " code { "no limit" } ". "
             "You see all changes before they take effect."
         }
         div.columns.wide {
@@ -212,10 +212,11 @@ pub(super) async fn delete(visit: &Visit) -> Result<Outcome, Problem> {
 
 pub(super) async fn produce_form(visit: &Visit) -> Result<Page, Problem> {
     let ChannelDetail { info, .. } = channel(visit).await?;
-    let range = format!("0 to {}. If empty, the key selects it.", info.partitions.len().saturating_sub(1));
+    let range =
+        format!("0 to {}. If empty, the key selects the partition.", info.partitions.len().saturating_sub(1));
     let fields = html! {
         div.columns {
-            (Field::new("key", "Key", "If empty, the record has none.").text(visit))
+            (Field::new("key", "Key", "If empty, the record has no key.").text(visit))
             (Field::new("partition", "Partition", &range).number(visit))
         }
         (Field::new("value", "Value", "").lines(visit, 7))

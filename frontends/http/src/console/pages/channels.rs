@@ -166,7 +166,7 @@ fn starts_table(partitions: &[PartitionInfo], starts: &[LogStarts]) -> Markup {
 
     let columns = ["Partition", "Log start", "On the nodes", "In backups"].map(Text);
     html! {
-        (section("Oldest records", "The first offsets, and what holds them."))
+        (section("Oldest records", "The oldest offset that each partition still has. The reason why it is kept follows in brackets."))
         (table("Oldest records", &columns, &rows, "The channel has no partitions yet."))
     }
 }
@@ -187,7 +187,7 @@ fn partitions(
     let columns = ["Partition", "State", "Leader", "Log end on each replica", "Chains"].map(Text);
 
     html! {
-        (section("Partitions", "Equal chains prove that the replicas have the same history."))
+        (section("Partitions", "A chain is a running hash of all records of a partition. Equal chains prove that the replicas have the same history."))
         @if let Err(problem) = compared { (Tone::Neutral.notice(&format!("The replicas are not compared. {}", problem.message))) }
         (pager.table("Partitions", &columns, &rows, "The channel has no partitions yet."))
     }
@@ -206,7 +206,7 @@ fn partition_row(
         tr data-key=(number) {
             th scope="row" {
                 a href=(link("records", &[("name", name), ("partition", &number)])) { "Partition " (number) }
-                span.faint { " in group " (info.group) }
+                span.faint { " in raft group " (info.group) }
             }
             td { (group.map_or_else(unknown, |group| Tone::of_group(group.state).state(group.state.name()))) }
             td { (group.map_or(info.leader, |group| group.leader).map_or_else(|| "none".to_owned(), widgets::node)) }

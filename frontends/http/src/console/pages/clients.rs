@@ -23,7 +23,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let silent = text::listed(found.unanswered.iter().copied().map(widgets::node));
     let pager = Pager::new(visit, "page", found.connections.len(), ROWS);
     let list = html! {
-        @if !silent.is_empty() { (Tone::Warn.notice(&format!("No answer from {silent}. The connections there are unknown."))) }
+        @if !silent.is_empty() { (Tone::Warn.notice(&format!("No answer from {silent}. The connections there are missing from this list."))) }
         (connections(&pager, &found.connections, found.total, widgets::blank(visit, "No connection is known.")))
     };
 
@@ -73,7 +73,10 @@ pub(super) async fn summary(visit: &Visit) -> Markup {
 
 /// The sections about the readers of the page's channel.
 pub(super) async fn readers(visit: &Visit) -> [Markup; 2] {
-    let heading = section("Readers", "The lag counts their unread or unfinished records in this channel.");
+    let heading = section(
+        "Readers",
+        "The consumer groups, share groups and cursors of this channel. The lag is the number of records that a reader has not read or finished.",
+    );
     let ChannelReaders { readers, fetching, clients, unknown } = match find_readers(visit).await {
         Ok(found) => found,
         Err(problem) => {
@@ -83,15 +86,19 @@ pub(super) async fn readers(visit: &Visit) -> [Markup; 2] {
 
     let pager = Pager::new(visit, "readers", readers.len(), READER_ROWS);
     let rows = html! { @for reader in pager.of(&readers) { (reader_row(reader)) } };
-    let blank = if unknown.is_empty() { "The channel has no group and no cursor." } else { "None is known." };
+    let blank = if unknown.is_empty() {
+        "The channel has no consumer group, share group or cursor."
+    } else {
+        "No reader is known."
+    };
     let named = html! {
         (heading)
-        @if !unknown.is_empty() { (Tone::Warn.notice(&format!("There may be more, because {}.", unknown.join(", and ")))) }
+        @if !unknown.is_empty() { (Tone::Warn.notice(&format!("There may be more readers, because {}.", unknown.join(", and ")))) }
         (pager.table("Readers", &[Text("Name"), Text("Kind"), Number("Members"), Number("Lag")], &rows, blank))
     };
     let blank = match fetching {
-        0 if unknown.is_empty() => "There is none.".to_owned(),
-        0 => "None is known.".to_owned(),
+        0 if unknown.is_empty() => "No connection has fetched recently.".to_owned(),
+        0 => "No connection is known.".to_owned(),
         _ => format!(
             "{}. The list needs the permission `describe` for the cluster.",
             text::counted(fetching, "connection")
@@ -99,7 +106,7 @@ pub(super) async fn readers(visit: &Visit) -> [Markup; 2] {
     };
 
     let connected = html! {
-        (section("Fetching connections", "They have fetched in the last 5 minutes, with or without a group."))
+        (section("Fetching connections", "These connections have fetched from the channel in the last 5 minutes, with or without a group."))
         (connections(&Pager::new(visit, "clients", clients.len(), READER_ROWS), &clients, fetching, &blank))
     };
     [named, connected]

@@ -43,7 +43,7 @@ pub(super) async fn overview(visit: &Visit) -> Result<Page, Problem> {
     let plots = |samples| {
         html! {
             (visit.plots.history(samples))
-            @if !absent.is_empty() { p.faint { "The plots lack the share of " (absent) ", also in the past." } }
+            @if !absent.is_empty() { p.faint { "The plots have no data from " (absent) ", not even for earlier times." } }
         }
     };
 
@@ -64,7 +64,7 @@ fn nodes(health: &Health) -> Markup {
     let columns = [
         Text("Node"),
         Text("State"),
-        Number("Leads groups"),
+        Number("Raft groups led"),
         Number("Disk used"),
         Number("Disk free"),
         Text("Console"),
@@ -112,9 +112,9 @@ fn load(loads: &[NodeLoad]) -> Markup {
     use Column::{Number, Text};
     let columns = [
         Text("Node"),
-        Number("Leads partitions"),
+        Number("Partitions led"),
         Number("Rate as leader"),
-        Number("Stores partitions"),
+        Number("Partitions stored"),
         Number("Rate of all replicas"),
         Number("Stored"),
         Number("Share of its disk"),
@@ -208,7 +208,7 @@ pub(super) async fn events(visit: &Visit) -> Result<Page, Problem> {
         .map(|first| first.number)
         .filter(|first| *first > 1 && is_full && page.dropped == 0);
     let list = html! {
-        @if !page.current { (Tone::Warn.notice("No majority confirms this list. Newer events may be missing.")) }
+        @if !page.current { (Tone::Warn.notice("This node cannot confirm the list with a majority of the nodes. Newer events may be missing.")) }
         (widgets::events(pager.of(&found).iter().copied(), "There is no such event."))
         (pager.links())
         @if let Some(first) = older.filter(|_| pager.rows.end == found.len()) {
@@ -235,7 +235,7 @@ pub(super) async fn acknowledge_form(visit: &Visit) -> Result<Page, Problem> {
         (Tone::Lost.notice(&finding.summary))
         p { (prose(&finding.risk)) }
         @if finding.affected.partition_count > 0 { p { "Affected partitions: " (finding.affected) } }
-        p { "An acknowledgement brings no record back. The verdict then no longer shows this loss, and the events name you." }
+        p { "Acknowledging the loss restores no record. The health verdict stops showing the loss, and an event records that you acknowledged it." }
     };
 
     let title = format!("Acknowledge loss {loss}");

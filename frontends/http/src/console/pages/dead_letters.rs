@@ -46,9 +46,9 @@ pub(super) async fn list(visit: &Visit, queues: &[NamedQueue]) -> Markup {
     let has_none = queues.iter().all(|queue| queue.dead_letters() == Some(0));
     let page = if has_none { None } else { Some(within(SECONDS_MAX, Box::pin(read)).await) };
     html! {
-        (section("Dead letters", "These records were given up. They wait until you retry or discard them."))
+        (section("Dead letters", "The share group has given up on these records, for example after too many failures. They stay here until you retry or discard them."))
         @match page {
-            None => { p.card.blank { "The group has no dead letters." } }
+            None => { p.card.blank { "The share group has no dead letters." } }
             Some(Ok(page)) => { (letters(visit, &page)) }
             Some(Err(problem)) => { (widgets::problem(&problem)) }
         }
@@ -70,7 +70,7 @@ fn letters(visit: &Visit, DeadLetterPage { letters, next, complete }: &DeadLette
 
     let of_group = |page| link(page, &[("name", group)]);
     html! {
-        @if !complete { (Tone::Warn.notice("Some may be missing: a leader did not answer, or you may not read a channel.")) }
+        @if !complete { (Tone::Warn.notice("Some dead letters may be missing: a leader did not answer, or you may not read a channel.")) }
         (table("Dead letters", &columns, &rows, "This page has no dead letter."))
         p.actions {
             a.button href=(of_group("retry-dead-letters")) { "Retry all" }
@@ -134,17 +134,19 @@ async fn confirmation(visit: &Visit, action: DeadLetterAction) -> Result<Page, P
         ),
         None => {
             let count = queues.iter().filter_map(NamedQueue::dead_letters).fold(0, u64::saturating_add);
-            ("all dead letters", format!("The group has {} now.", text::counted(count, "dead letter")))
+            ("all dead letters", format!("The share group has {} now.", text::counted(count, "dead letter")))
         }
     };
 
     let (title, effect, tone) = match action {
-        DeadLetterAction::Retry => {
-            (format!("Retry {noun}"), "A retried job runs again, with new counts.", Tone::Neutral)
-        }
+        DeadLetterAction::Retry => (
+            format!("Retry {noun}"),
+            "A retried record returns to its queue, and its count of deliveries starts again.",
+            Tone::Neutral,
+        ),
         DeadLetterAction::Discard => (
             format!("Discard {noun}"),
-            "Nobody can retry a discarded job. The dead-letter channel stays as it is.",
+            "Nobody can retry a discarded dead letter. The dead-letter channel stays as it is.",
             Tone::Bad,
         ),
     };

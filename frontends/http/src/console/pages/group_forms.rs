@@ -25,8 +25,9 @@ fn page(name: &str, title: &str) -> Page {
 
 fn busy(members: usize) -> Markup {
     let members = text::counted(wide(members), "member");
-    Tone::Warn
-        .notice(&format!("The group has {members}. Stop all its consumers first, then load this page again."))
+    Tone::Warn.notice(&format!(
+        "The consumer group has {members}. Stop all its consumers first, then load this page again."
+    ))
 }
 
 pub(super) async fn reset_form(visit: &Visit) -> Result<Page, Problem> {
@@ -38,7 +39,7 @@ pub(super) async fn reset_form(visit: &Visit) -> Result<Page, Problem> {
         form.filters action=(link("reset-group", &[])) {
             (hidden("name", name))
             (field("to", "Continue at").placeholder("offset, age or time").required().text(visit))
-            (field("channel", "Channel").placeholder("all that the group reads").text(visit))
+            (field("channel", "Channel").placeholder("all channels of the group").text(visit))
             (field("partition", "Partition").placeholder("all").number(visit))
             button.primary { "Preview" }
             small.faint { "Continue at: " (prose(POSITIONS)) ". The preview changes nothing." }
@@ -109,8 +110,8 @@ fn preview(visit: &Visit, ResetPreview { members, partitions }: &ResetPreview) -
     let columns = [Text("Channel"), Number("Partition"), Number("Committed"), Number("New"), Text("Effect")];
     html! {
         div {
-            (widgets::section("Preview", if partitions.len() > PREVIEW_ROWS { "The first 100 partitions." } else { "" }))
-            (widgets::table("Preview", &columns, &rows, "The group reads no partition that you may see."))
+            (widgets::section("Preview", if partitions.len() > PREVIEW_ROWS { "The table shows only the first 100 partitions." } else { "" }))
+            (widgets::table("Preview", &columns, &rows, "The consumer group reads no partition that you may see."))
             @if *members > 0 { (busy(*members)) } @else if !partitions.is_empty() {
                 (form(visit, &fields, Button::Danger("Set these offsets"), &link("group", &[("name", visit.fields.text("name"))])))
             }

@@ -158,7 +158,7 @@ fn partitions(visit: &Visit, GroupDetail { info, lag, channels }: &GroupDetail) 
     ];
 
     html! {
-        (section("Partitions", "A committed offset links to the next records that the group reads."))
-        (pager.table("Partitions", &columns, &rows, "The group reads no partition that you may see."))
+        (section("Partitions", "Click a committed offset to see the records that the consumer group reads next."))
+        (pager.table("Partitions", &columns, &rows, "The consumer group reads no partition that you may see."))
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn page(visit: &Visit, next: &str) -> Page {
             (Field::new("user", "User", "").required().input("text", "username", user))
             (Field::new("password", "Password", "").required().input("password", "current-password", ""))
             div.actions { button.primary { "Log in" } }
-            p.faint { "The users of Kafka clients work here. " code { "tidelog user set NAME" } " adds one." }
+            p.faint { "Use the same user and password as in Kafka clients. " code { "tidelog user set NAME" } " adds a user." }
         }
     };
     widgets::page(&[], "Log in", &html! {}).fixed(form)

@@ -44,7 +44,7 @@ fn history(title: &str, events: Result<EventPage, Problem>, kinds: &[EventKind])
         @match events {
             Ok(page) => {
                 @let own = page.events.iter().rev().filter(|event| kinds.contains(&event.kind));
-                (widgets::events(own.take(EVENTS_SHOWN), "None among the newest events."))
+                (widgets::events(own.take(EVENTS_SHOWN), "There is no such event among the newest events."))
             }
             Err(problem) => { p.card.blank { "Unknown. " (prose(&problem.message)) } }
         }
@@ -91,7 +91,7 @@ pub(super) async fn repairs(visit: &Visit) -> Result<Page, Problem> {
 }
 
 fn group_name(group: GroupId) -> String {
-    if group == GroupId::META { "meta group".to_owned() } else { format!("group {group}") }
+    if group == GroupId::META { "meta group".to_owned() } else { format!("raft group {group}") }
 }
 
 fn transfers(visit: &Visit, health: &Health, names: &Names) -> Markup {
@@ -116,7 +116,7 @@ fn transfers(visit: &Visit, health: &Health, names: &Names) -> Markup {
     };
 
     html! {
-        (section("In progress", "A node receives a damaged range again, or a whole replica."))
+        (section("In progress", "In a repair, a node fetches damaged records from another node. In a copy, it fetches a whole replica."))
         (pager.table("Repairs and copies", &["What", "From", "To", "Progress"].map(Text), &rows, "No node reports a repair or a copy."))
     }
 }
@@ -140,7 +140,7 @@ fn behind(visit: &Visit, health: &Health) -> Markup {
 
     html! {
         (section("Replicas that lack records", "A raft group replicates the logs of some partitions."))
-        (pager.table("Raft groups", &["Raft group", "State", "Leader", "Behind"].map(Text), &rows, "All voters have all records."))
+        (pager.table("Raft groups", &["Raft group", "State", "Leader", "Behind"].map(Text), &rows, "Every voting replica has all records."))
     }
 }
 
@@ -208,7 +208,7 @@ fn archive(health: &Health) -> Markup {
                         (if drill.error.is_some() { Tone::Bad.state("failed") } else { Tone::Good.state("passed") })
                         " " (text::between(drill.time, health.time)) " ago"
                         @if let Some(error) = &drill.error { ": " (prose(error)) }
-                    } @else { span.faint { "none since the start" } }
+                    } @else { span.faint { "none since the node started" } }
                 }
                 td.name { (url) }
             }
@@ -261,7 +261,7 @@ fn stored_backups(visit: &Visit, Backups { url, backups, omitted }: &Backups) ->
     ];
 
     html! {
-        (section("Backups", "`tidelog backup` takes one. `tidelog backup list` also checks that its segments are there."))
+        (section("Backups", "`tidelog backup` takes a backup. `tidelog backup list` also checks that the segments of each backup exist."))
         (pager.table("Backups", &columns, &rows, if url.is_some() { "The store has no backup." } else { "Backups need an archive." }))
         @if *omitted > 0 { p.faint { "The store has " (text::counted(wide(*omitted), "more backup")) "." } }
     }

@@ -26,8 +26,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         }
     };
 
-    let blank =
-        "There is no mirror. `tidelog mirror create` copies the topics of a Kafka or of another tidelog.";
+    let blank = "There is no mirror. `tidelog mirror create` copies the topics of a Kafka cluster or of another tidelog cluster.";
     Ok(widgets::page(&[], "Mirrors", &html! {})
         .live("list", table("Mirrors", &columns("Mirror", "Channels"), &rows, blank)))
 }
@@ -121,7 +120,7 @@ fn facts(mirror: &MirrorStatus) -> Markup {
     }
 
     if mirror.channels.iter().any(|channel| channel.promotion.is_some()) {
-        facts.push(("Source watched", ago(mirror.watched_at)));
+        facts.push(("Source last checked", ago(mirror.watched_at)));
     }
     widgets::facts(&facts)
 }
@@ -145,7 +144,7 @@ fn channels(visit: &Visit, mirror: &MirrorStatus) -> Markup {
     };
 
     html! {
-        (section("Channels", "The worst state comes first. The source hides topics that the mirror's user may not see."))
+        (section("Channels", "The channels in the worst state come first. A topic is missing here if the mirror's user may not see it at the source."))
         (pager.table("Channels", &columns("Channel", "Partitions"), &rows, "The mirror has no channel yet."))
     }
 }

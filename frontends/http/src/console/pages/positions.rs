@@ -6,7 +6,7 @@ use std::fmt;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp};
-use tidelog_operations::reset_offsets::ResetTo;
+use tidelog_operations::reset_offsets::ResetPosition;
 use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
 
 use crate::console::visit::number;
@@ -17,12 +17,12 @@ pub(super) const POSITIONS: &str =
     "`earliest`, `latest`, an offset, an age such as `15m`, or a time in UTC such as `2026-12-14 10:00`";
 
 /// Parses a position. An age counts back from `now`.
-pub(super) fn position(text: &str, now: TimestampMs) -> Result<ResetTo, Problem> {
+pub(super) fn position(text: &str, now: TimestampMs) -> Result<ResetPosition, Problem> {
     let text = text.trim();
-    let word = [("earliest", ResetTo::Earliest), ("latest", ResetTo::Latest)]
+    let word = [("earliest", ResetPosition::Earliest), ("latest", ResetPosition::Latest)]
         .into_iter()
         .find(|(word, _)| *word == text);
-    let offset = || text.parse().ok().map(|offset| ResetTo::Offset(Offset(offset)));
+    let offset = || text.parse().ok().map(|offset| ResetPosition::Offset(Offset(offset)));
     let age = || {
         let age = text.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
         Some(now.get().saturating_sub(i64::try_from(age.abs().as_millis()).ok()?).max(0))
@@ -31,7 +31,7 @@ pub(super) fn position(text: &str, now: TimestampMs) -> Result<ResetTo, Problem>
         let in_utc = || TimeZone::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
         Some(text.parse::<Timestamp>().ok().or_else(in_utc)?.as_millisecond())
     };
-    let time = || age().or_else(time).map(|time| ResetTo::Time(TimestampMs(time)));
+    let time = || age().or_else(time).map(|time| ResetPosition::Time(TimestampMs(time)));
     let found = word.map(|(_, position)| position).or_else(offset).or_else(time);
     found.ok_or_else(|| Problem::malformed(format!("a position must be {POSITIONS}")))
 }
@@ -72,10 +72,10 @@ mod tests {
     #[test]
     fn a_position_is_a_word_an_offset_an_age_or_a_time() {
         let at = |text| position(text, TimestampMs(100_000_000)).ok();
-        let time = |ms| Some(ResetTo::Time(TimestampMs(ms)));
+        let time = |ms| Some(ResetPosition::Time(TimestampMs(ms)));
         assert_eq!(
             [at("earliest"), at(" 2026 ")],
-            [Some(ResetTo::Earliest), Some(ResetTo::Offset(Offset(2026)))]
+            [Some(ResetPosition::Earliest), Some(ResetPosition::Offset(Offset(2026)))]
         );
         assert_eq!([at("15m"), at("1d"), at("2w")], [time(99_100_000), time(13_600_000), time(0)]);
         assert_eq!([at("1970-01-01 01:00"), at("1970-01-01T02:00+01:00")], [time(3_600_000); 2]);

@@ -112,7 +112,7 @@ pub(super) async fn set(visit: &Visit) -> Result<Outcome, Problem> {
 pub(super) async fn remove_form(visit: &Visit) -> Result<Page, Problem> {
     let entity = chosen(visit);
     operations::quota(&visit.caller, &entity).await?;
-    let warning = Tone::Warn.notice("Its clients get the next quota that matches them, or no limit.");
+    let warning = Tone::Warn.notice("The clients of this quota then get the next quota that matches them. If none matches, they have no limit.");
     let fields = html! { (hidden_entity(visit)) (warning) };
     form_page(visit, &format!("Remove the quota of {entity}"), &fields, Button::Danger("Remove the quota"))
 }

@@ -9,7 +9,7 @@ use tidelog_messages::protocol::{
     Decoded, Excerpt, FoundRecord, RecordFilter, Search, SearchPage, SearchPosition, SearchStart,
     UnavailablePartitions,
 };
-use tidelog_operations::reset_offsets::ResetTo;
+use tidelog_operations::reset_offsets::ResetPosition;
 use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::{Generation, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
@@ -32,7 +32,8 @@ const NAMED_MAX: usize = 10;
 /// A tail that is further behind skips to the end.
 const BEHIND_MAX: u64 = 200;
 const FORMATS: [(&str, &str); 3] = [("", "text"), ("json", "JSON"), ("bytes", "bytes")];
-const ISOLATIONS: [(&str, &str); 2] = [("", "committed only"), ("uncommitted", "also open and aborted")];
+const ISOLATIONS: [(&str, &str); 2] =
+    [("", "committed only"), ("uncommitted", "also open and aborted transactions")];
 
 /// How much of a record a page shows.
 #[derive(Clone, Copy)]
@@ -56,9 +57,9 @@ fn asked(visit: &Visit) -> Result<Search, Problem> {
     let typed =
         |name| given(visit, name).filter(|_| !is_tail).map(|typed| position(typed, text::now())).transpose();
     let until = match typed("until")? {
-        Some(ResetTo::Time(time)) => Some(time),
-        None | Some(ResetTo::Latest) => None,
-        Some(ResetTo::Earliest | ResetTo::Offset(_)) => {
+        Some(ResetPosition::Time(time)) => Some(time),
+        None | Some(ResetPosition::Latest) => None,
+        Some(ResetPosition::Earliest | ResetPosition::Offset(_)) => {
             return Err(Problem::malformed("`until` must be an age or a time"));
         }
     };
@@ -73,7 +74,8 @@ fn asked(visit: &Visit) -> Result<Search, Problem> {
         raw: visit.fields.text("format") == "bytes",
     };
 
-    let usual = if filter.tests_contents() && !is_tail { ResetTo::Earliest } else { ResetTo::Latest };
+    let usual =
+        if filter.tests_contents() && !is_tail { ResetPosition::Earliest } else { ResetPosition::Latest };
     let partition = visit.fields.optional("partition")?.map(Partition);
     let mut search = Search {
         partition,
@@ -84,10 +86,10 @@ fn asked(visit: &Visit) -> Result<Search, Problem> {
     };
 
     match typed("from")?.unwrap_or(usual) {
-        ResetTo::Earliest => {}
-        ResetTo::Latest => search.backward = true,
-        ResetTo::Offset(offset) => search.start = SearchStart::Offset(offset),
-        ResetTo::Time(time) => search.filter.since = Some(time),
+        ResetPosition::Earliest => {}
+        ResetPosition::Latest => search.backward = true,
+        ResetPosition::Offset(offset) => search.start = SearchStart::Offset(offset),
+        ResetPosition::Time(time) => search.filter.since = Some(time),
     }
     Ok(search)
 }
@@ -222,7 +224,7 @@ fn paging(visit: &Visit, search: &Search, page: &SearchPage) -> Markup {
             @if runs { a.button href=(next("on")) { "Stop" } }
             @if page.left > 0 || page.unavailable.is_some() {
                 a.button data-continues[runs] href=(next("")) {
-                    @if is_search { "Search on" } @else if search.backward { "Earlier" } @else { "Later" }
+                    @if is_search { "Continue the search" } @else if search.backward { "Earlier" } @else { "Later" }
                 }
             }
         }

@@ -49,10 +49,10 @@ fn sums(SubscriptionUsage { totals, stuck, .. }: &SubscriptionUsage) -> Markup {
 
 const fn cause_name(cause: StuckCause) -> &'static str {
     match cause {
-        StuckCause::DeadLetters => "dead letters wait",
-        StuckCause::Unreadable => "cannot read",
-        StuckCause::Full => "at its limit",
-        StuckCause::AllLocked => "all locks held",
+        StuckCause::DeadLetters => "dead letters not written",
+        StuckCause::Unreadable => "cannot read records",
+        StuckCause::Full => "queue is full",
+        StuckCause::AllLocked => "lock limit reached",
         StuckCause::NoWorker => "no worker",
     }
 }
@@ -81,7 +81,7 @@ pub(super) fn list(visit: &Visit, QueueUsage { mut subscriptions, complete }: Qu
 
     let columns = columns(&[Text("Share group"), Text("Channel")], &[Text("State"), Number("Dead letters")]);
     html! {
-        (section("Share groups", "The unfinished records of their work queues."))
+        (section("Share groups", "The workers of a share group use a channel as a work queue. The table counts the records that they have not finished."))
         @if !complete { (Tone::Warn.notice("There are too many subscriptions to list them all.")) }
         (pager.table("Share groups", &columns, &rows, widgets::blank(visit, "No share group that you may see has a queue.")))
     }
@@ -116,9 +116,9 @@ fn channels(visit: &Visit, all: &[SubscriptionUsage]) -> Markup {
         &[Text("State"), Number("Dead letters"), Number("Given up"), Number("Removed"), Number("Skipped")],
     );
     html! {
-        (section("Channels", "Dead records wait until their letters are written. Then they count as dead letters, and as given up."))
+        (section("Channels", "A record is dead after a reject or too many failures. Once its dead letter is written, it counts under “Dead letters” and “Given up”."))
         @for notice in all.iter().flat_map(troubles).take(NAMED_MAX) { (Tone::Warn.notice(&notice)) }
-        (pager.table("Channels", &columns, &rows, "The group subscribes to no channel that you may see."))
+        (pager.table("Channels", &columns, &rows, "The share group subscribes to no channel that you may see."))
     }
 }
 
@@ -129,11 +129,11 @@ fn troubles(
     let stuck = stuck.iter().map(move |stuck| {
         let partitions = text::listed(stuck.partitions.iter().take(NAMED_MAX));
         let more = if stuck.partitions.len() > NAMED_MAX { ", …" } else { "" };
-        format!("Stuck in `{channel}` ({partitions}{more}): {}.", stuck.reason)
+        format!("The queue of `{channel}` is stuck (partitions: {partitions}{more}): {}.", stuck.reason)
     });
     let unclaimed = totals.as_ref().and_then(|all| all.unclaimed).map(|(partition, offset)| {
         format!(
-            "No group takes offset {offset} of `{channel}` ({partition}), so `retention.finished` keeps it."
+            "No share group takes the record at offset {offset} in partition {partition} of `{channel}`, so `retention.finished` keeps it."
         )
     });
     stuck.chain(unclaimed).chain(totals.iter().filter(|all| all.removed > 0).map(move |all| {
@@ -168,8 +168,8 @@ fn queues(visit: &Visit, all: &[NamedQueue]) -> Markup {
 
     let columns = columns(&[Text("Channel"), Number("Partition"), Number("Start")], &[Text("Trouble")]);
     html! {
-        (section("Queues", "The start links to the oldest unfinished record."))
-        (pager.table("Queues", &columns, &rows, "The group has no queue that you may see."))
+        (section("Queues", "A share group has one queue for each partition. Click the start of a queue to see its oldest unfinished record."))
+        (pager.table("Queues", &columns, &rows, "The share group has no queue that you may see."))
     }
 }
 
@@ -205,7 +205,7 @@ fn settings(all: Option<&[SettingInfo]>) -> Markup {
 
     let blank = "Settings need the permission `describe-configs`.";
     html! {
-        (section("Settings", "`tidelog group configure` changes them."))
+        (section("Settings", "Change these settings with `tidelog group configure`."))
         (table("Settings", &["Name", "Value", "Source"].map(Text), &rows, blank))
     }
 }

@@ -30,7 +30,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let blank =
         if complete { "No partition has an open transaction." } else { "No open transaction is known." };
     let list = html! {
-        (section("Held partitions", "Readers of committed records stop before the oldest open transaction of a partition."))
+        (section("Held partitions", "These partitions have an open transaction. Consumers with `read_committed` cannot read past its first record until it ends."))
         @if !complete { (Tone::Warn.notice("Partitions may be missing: a node did not answer, or has too many to list.")) }
         (pager.table("Held partitions", &columns, &rows, widgets::blank(visit, blank)))
     };
@@ -94,10 +94,10 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         }
     };
     let parts = html! {
-        (section("Partitions", "`tidelog transaction abort ID` discards an open transaction in all of them."))
-        (of_logs.table("Partitions", &[Text("Channel"), Number("Partition")], &partitions, "It has no partition that you may see."))
+        (section("Partitions", "`tidelog transaction abort ID` aborts an open transaction, and discards its records in all of these partitions."))
+        (of_logs.table("Partitions", &[Text("Channel"), Number("Partition")], &partitions, "The transaction has no partition that you may see."))
         (section("Consumer groups", ""))
-        (of_groups.table("Consumer groups", &[Text("Consumer group")], &groups, "It has no consumer group that you may see."))
+        (of_groups.table("Consumer groups", &[Text("Consumer group")], &groups, "The transaction has no consumer group that you may see."))
     };
 
     Ok(widgets::page(&[("Transactions", link("transactions", &[]))], id, &html! {})

@@ -7,7 +7,7 @@ use tidelog_broker::test_node::{TestNode, acl, batch_of, begin_transaction, chan
 use tidelog_messages::access::Principal;
 use tidelog_messages::protocol::{AccessRequest, NewChannel, Request};
 use tidelog_wire::batch::Codec;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use super::*;
 
@@ -19,7 +19,7 @@ async fn node_with_log() -> (TestNode, Arc<Broker>, LogId) {
     (node, broker, log)
 }
 
-fn query(from: PageFrom, count: u32, search: Option<&str>) -> RecordQuery {
+fn query(from: RecordPageStart, count: u32, search: Option<&str>) -> RecordQuery {
     let search = search.map(|text| text.as_bytes().to_vec());
     RecordQuery {
         generation: None,
@@ -31,7 +31,13 @@ fn query(from: PageFrom, count: u32, search: Option<&str>) -> RecordQuery {
     }
 }
 
-async fn page(broker: &Broker, log: LogId, from: PageFrom, count: u32, search: Option<&str>) -> RecordPage {
+async fn page(
+    broker: &Broker,
+    log: LogId,
+    from: RecordPageStart,
+    count: u32,
+    search: Option<&str>,
+) -> RecordPage {
     read_page(broker, log, query(from, count, search)).await.unwrap()
 }
 
@@ -46,7 +52,10 @@ fn large(records: usize, bytes: usize) -> Bytes {
     let text = vec![b'x'; bytes];
     for _ in 0..records {
         let headers = [(&b"name"[..], Some(&text[..])); 3];
-        assert_eq!(builder.push(TimestampMs(0), Some(&text), Some(&text), &headers).unwrap(), Pushed::Taken);
+        assert_eq!(
+            builder.push(TimestampMs(0), Some(&text), Some(&text), &headers).unwrap(),
+            PushOutcome::Taken
+        );
     }
     builder.build(None).unwrap().into_bytes()
 }
@@ -54,18 +63,18 @@ fn large(records: usize, bytes: usize) -> Bytes {
 #[tokio::test]
 async fn pages_begin_and_end_inside_of_batches_and_skip_no_record() {
     let (_node, broker, log) = node_with_log().await;
-    assert_eq!(page(&broker, log, PageFrom::Newest, 5, None).await, RecordPage::default());
+    assert_eq!(page(&broker, log, RecordPageStart::Newest, 5, None).await, RecordPage::default());
     for values in [["a0", "b1", "a2"], ["b3", "a4", "b5"]] {
         broker.call(Request::Produce { log }, batch_of(&values)).await.unwrap();
     }
 
-    let from = |offset| PageFrom::Offset(Offset(offset));
+    let from = |offset| RecordPageStart::Offset(Offset(offset));
     let first = page(&broker, log, from(1), 3, None).await;
     assert_eq!((offsets(&first), first.next, first.high_watermark), (vec![1, 2, 3], Offset(4), Offset(6)));
     assert_eq!(first.records[0].value.as_ref().unwrap().bytes, b"b1");
-    assert_eq!(offsets(&page(&broker, log, PageFrom::Newest, 2, None).await), [4, 5]);
-    assert_eq!(offsets(&page(&broker, log, PageFrom::Time(TimestampMs(0)), 1, None).await), [0]);
-    assert_eq!(page(&broker, log, PageFrom::Time(TimestampMs(1)), 1, None).await.from, Offset(6));
+    assert_eq!(offsets(&page(&broker, log, RecordPageStart::Newest, 2, None).await), [4, 5]);
+    assert_eq!(offsets(&page(&broker, log, RecordPageStart::Time(TimestampMs(0)), 1, None).await), [0]);
+    assert_eq!(page(&broker, log, RecordPageStart::Time(TimestampMs(1)), 1, None).await.from, Offset(6));
 
     let found = page(&broker, log, from(0), 10, Some("a")).await;
     assert_eq!((offsets(&found), found.next), (vec![0, 2, 4], Offset(6)));
@@ -86,7 +95,7 @@ async fn large_records_are_shortened_and_a_search_ends_early() {
         broker.call(Request::Produce { log }, batch.clone()).await.unwrap();
     }
 
-    let start = PageFrom::Offset(Offset(0));
+    let start = RecordPageStart::Offset(Offset(0));
     let found = page(&broker, log, start, 20, None).await;
     let bytes = found.records.iter().flat_map(|record| {
         let headers = record.headers.iter().flat_map(|(name, value)| [name].into_iter().chain(value));
@@ -110,8 +119,9 @@ async fn a_page_of_committed_records_ends_at_an_open_transaction() {
     broker.call(Request::Produce { log }, batch_of(&["before"])).await.unwrap();
     begin_transaction(&broker, "billing", "orders", "open").await;
 
-    assert_eq!(offsets(&page(&broker, log, PageFrom::Newest, 5, None).await), [0, 1]);
-    let committed = RecordQuery { isolation: Isolation::Committed, ..query(PageFrom::Newest, 5, None) };
+    assert_eq!(offsets(&page(&broker, log, RecordPageStart::Newest, 5, None).await), [0, 1]);
+    let committed =
+        RecordQuery { isolation: Isolation::Committed, ..query(RecordPageStart::Newest, 5, None) };
     let found = read_page(&broker, log, committed).await.unwrap();
     assert_eq!((offsets(&found), found.high_watermark), (vec![0], Offset(1)));
 }
@@ -122,6 +132,6 @@ async fn an_empty_page_needs_the_permission_to_read_too() {
     change_access(&broker, AccessRequest::Allow(acl("user:ann", "describe", "channel:orders"))).await;
     let ann = broker.serve_as(Principal::User("ann".to_owned()));
 
-    let refused = read_page(&ann, log, query(PageFrom::Newest, 5, None)).await.unwrap_err();
+    let refused = read_page(&ann, log, query(RecordPageStart::Newest, 5, None)).await.unwrap_err();
     assert_eq!(refused.code.unwrap().to_string(), "E2270");
 }

@@ -23,7 +23,7 @@ pub(super) async fn answer(
             Ok(Some(_)) => failed(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
             Ok(None) => DescribedConsumerGroup {
                 error_message: Some(format!(
-                    "no member of group `{group_id}` uses `group.protocol=consumer`"
+                    "no member of consumer group `{group_id}` uses `group.protocol=consumer`"
                 )),
                 ..failed(ErrorCode::GROUP_ID_NOT_FOUND)
             },

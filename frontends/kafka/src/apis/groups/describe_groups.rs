@@ -1,4 +1,4 @@
-//! `DescribeGroups`: groups of both types, as classic ones.
+//! `DescribeGroups`: consumer groups of both types, as classic ones.
 
 use std::collections::BTreeSet;
 

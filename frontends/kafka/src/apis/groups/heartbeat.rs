@@ -1,4 +1,4 @@
-//! `Heartbeat` of a member of a classic group.
+//! `Heartbeat` of a member of a classic consumer group.
 
 use tidelog_broker::ConsumerGroups;
 use tidelog_messages::kafka::{ErrorCode, HeartbeatRequest, HeartbeatResponse};

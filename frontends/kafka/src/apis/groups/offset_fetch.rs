@@ -1,4 +1,4 @@
-//! `OffsetFetch`: the committed offsets of one or several groups.
+//! `OffsetFetch`: the committed offsets of one or several consumer groups.
 
 use std::collections::BTreeMap;
 

@@ -16,11 +16,11 @@ use tidelog_messages::kafka::{
 };
 use tidelog_messages::protocol::AccessRequest;
 
-use super::bindings::{self, ALL, DENY, Pattern, Shown};
+use super::bindings::{self, ALL, DENY, KafkaBinding, Pattern};
 use super::changes::Changes;
-use crate::errors::{self, Refused};
+use crate::errors::{self, Refusal};
 
-async fn rules(broker: &Broker) -> Result<Vec<Acl>, Refused> {
+async fn rules(broker: &Broker) -> Result<Vec<Acl>, Refusal> {
     broker.access().rules().await.map_err(|error| errors::of_cluster(&error))
 }
 
@@ -41,7 +41,7 @@ pub(super) async fn describe(broker: &Broker, request: DescribeAclsRequest) -> D
     };
     let mut found: BTreeMap<Pattern, Vec<AclDescription>> = BTreeMap::new();
 
-    for shown in rules.into_iter().map(Shown::of) {
+    for shown in rules.into_iter().map(KafkaBinding::of) {
         for operation in shown.matching(&filter) {
             let principal = shown.principal.clone();
             let host = shown.host.clone();
@@ -65,7 +65,7 @@ pub(super) async fn create(broker: &Broker, request: CreateAclsRequest) -> Creat
     CreateAclsResponse { results: results.collect(), ..Default::default() }
 }
 
-async fn create_all(broker: &Broker, creations: &[AclCreation]) -> Result<Vec<Result<(), Refused>>, Refused> {
+async fn create_all(broker: &Broker, creations: &[AclCreation]) -> Result<Vec<Result<(), Refusal>>, Refusal> {
     let mut changes = Changes::begin(broker, Operation::Alter)?;
     let known = rules(broker).await?;
     let known: BTreeMap<_, _> = known.iter().map(|rule| (rule.key(), &rule.operations)).collect();
@@ -94,7 +94,7 @@ pub(super) async fn delete(broker: &Broker, request: DeleteAclsRequest) -> Delet
     DeleteAclsResponse { filter_results: results, ..Default::default() }
 }
 
-fn failed(refused: Refused) -> DeleteAclsFilterResult {
+fn failed(refused: Refusal) -> DeleteAclsFilterResult {
     errors::refusal!(DeleteAclsFilterResult, refused)
 }
 
@@ -102,9 +102,9 @@ fn failed(refused: Refused) -> DeleteAclsFilterResult {
 async fn delete_all(
     broker: &Broker,
     filters: &[DeleteAclsFilter],
-) -> Result<Vec<DeleteAclsFilterResult>, Refused> {
+) -> Result<Vec<DeleteAclsFilterResult>, Refusal> {
     let mut changes = Changes::begin(broker, Operation::Alter)?;
-    let mut left: Vec<Shown> = rules(broker).await?.into_iter().map(Shown::of).collect();
+    let mut left: Vec<KafkaBinding> = rules(broker).await?.into_iter().map(KafkaBinding::of).collect();
     left.sort_by_key(|shown| shown.rule.effect);
 
     let mut results = Vec::with_capacity(filters.len());
@@ -137,7 +137,7 @@ async fn delete_all(
 /// Withdraws the operations that `filter` selects, and takes them out of `rules`.
 async fn withdraw(
     changes: &mut Changes<'_>,
-    rules: &mut [Shown],
+    rules: &mut [KafkaBinding],
     filter: &DeleteAclsFilter,
 ) -> Vec<DeleteAclsMatchingAcl> {
     let mut matching = Vec::new();
@@ -156,7 +156,7 @@ async fn withdraw(
     matching
 }
 
-fn matching_acl(shown: &Shown, operation: i8, result: Result<(), Refused>) -> DeleteAclsMatchingAcl {
+fn matching_acl(shown: &KafkaBinding, operation: i8, result: Result<(), Refusal>) -> DeleteAclsMatchingAcl {
     let (error_code, error_message) = errors::fields(result);
     DeleteAclsMatchingAcl {
         error_code,

@@ -27,7 +27,7 @@ use super::list_partition_reassignments;
 use crate::KafkaSettings;
 use crate::apis::create_topics;
 use crate::brokers::number_of;
-use crate::errors::{self, Refused};
+use crate::errors::{self, Refusal};
 
 pub(in crate::apis) async fn answer(
     broker: &Broker,
@@ -56,7 +56,7 @@ pub(in crate::apis) async fn answer(
     }
 }
 
-fn response(topic: ReassignableTopic, results: Vec<Result<(), Refused>>) -> ReassignableTopicResponse {
+fn response(topic: ReassignableTopic, results: Vec<Result<(), Refusal>>) -> ReassignableTopicResponse {
     let partitions = topic.partitions.iter().zip(results).map(|(asked, result)| {
         let (error_code, error_message) = errors::fields(result);
         ReassignablePartitionResponse { partition_index: asked.partition_index, error_code, error_message }
@@ -86,7 +86,7 @@ impl<'a> Reassignment<'a> {
         broker: &'a Broker,
         settings: &'a KafkaSettings,
         may_change: bool,
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, Refusal> {
         let changes = Changes::begin(broker, Operation::Alter)?;
         let moving =
             list_partition_reassignments::list(broker, ListPartitionReassignmentsRequest::default()).await?;
@@ -95,7 +95,7 @@ impl<'a> Reassignment<'a> {
     }
 
     /// Returns a result for each partition in `asked`, once a new number of replicas is committed.
-    async fn change(&mut self, asked: &ReassignableTopic) -> Vec<Result<(), Refused>> {
+    async fn change(&mut self, asked: &ReassignableTopic) -> Vec<Result<(), Refusal>> {
         let topic = match self.find(&asked.name) {
             Ok(topic) => topic,
             Err(refused) => return vec![Err(refused); asked.partitions.len()],
@@ -113,7 +113,7 @@ impl<'a> Reassignment<'a> {
         counts.into_iter().map(result).collect()
     }
 
-    fn find(&self, name: &str) -> Result<ChannelInfo, Refused> {
+    fn find(&self, name: &str) -> Result<ChannelInfo, Refusal> {
         let failed = |error| errors::of_cluster(&error);
         self.broker.check(Operation::Alter, ResourceKind::Channel, name).map_err(failed)?;
         let found = self.broker.cluster().metadata(Some(&[name.to_owned()])).map_err(failed)?;
@@ -121,7 +121,7 @@ impl<'a> Reassignment<'a> {
         topic.ok_or_else(unknown)
     }
 
-    async fn set_replicas(&mut self, topic: &ChannelInfo, count: u32) -> Result<(), Refused> {
+    async fn set_replicas(&mut self, topic: &ChannelInfo, count: u32) -> Result<(), Refusal> {
         let change = BalanceRequest::SetReplicas {
             channel: topic.name.clone(),
             generation: Some(topic.generation),
@@ -136,7 +136,7 @@ impl<'a> Reassignment<'a> {
 
 impl Rules<'_> {
     /// The number of replicas that `topic` must have for the wish of one partition.
-    fn count(&self, topic: &ChannelInfo, asked: &ReassignablePartition) -> Result<u32, Refused> {
+    fn count(&self, topic: &ChannelInfo, asked: &ReassignablePartition) -> Result<u32, Refusal> {
         let index = asked.partition_index;
         let partition =
             usize::try_from(index).ok().and_then(|index| topic.partitions.get(index)).ok_or_else(unknown)?;
@@ -173,7 +173,7 @@ impl Rules<'_> {
         Ok(raised.map_or(AUTO_COPIES, |count| count | 1))
     }
 
-    fn refuse_cancellation(&self, topic: &ChannelInfo, index: i32) -> Refused {
+    fn refuse_cancellation(&self, topic: &ChannelInfo, index: i32) -> Refusal {
         let moving = self.moving.iter().find(|moving| moving.name == topic.name);
         if moving.is_some_and(|moving| moving.partitions.iter().any(|one| one.partition_index == index)) {
             refusal(
@@ -192,17 +192,17 @@ impl Rules<'_> {
 fn common_count(
     topic: &ChannelInfo,
     asked: &ReassignableTopic,
-    counts: &[Result<u32, Refused>],
+    counts: &[Result<u32, Refusal>],
 ) -> Option<u32> {
     let named: BTreeSet<i32> = asked.partitions.iter().map(|partition| partition.partition_index).collect();
     let first = *counts.first()?.as_ref().ok()?;
     (named.len() == topic.partitions.len() && counts.iter().all(|count| *count == Ok(first))).then_some(first)
 }
 
-fn refusal(reason: &str) -> Refused {
+fn refusal(reason: &str) -> Refusal {
     (ErrorCode::INVALID_REPLICA_ASSIGNMENT, format!("E2763 the reassignment was not begun; {reason}"))
 }
 
-fn unknown() -> Refused {
+fn unknown() -> Refusal {
     (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition".to_owned())
 }

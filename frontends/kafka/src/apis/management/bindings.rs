@@ -15,7 +15,7 @@ use tidelog_messages::kafka::bindings::{
 };
 use tidelog_messages::kafka::{AclCreation, DeleteAclsFilter, ErrorCode};
 
-use crate::errors::Refused;
+use crate::errors::Refusal;
 
 /// The resource of a binding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ pub(super) struct Pattern {
 
 /// A rule with Kafka's names.
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct KafkaBinding {
     pub(super) pattern: Pattern,
     pub(super) principal: String,
     pub(super) host: String,
@@ -35,7 +35,7 @@ pub(super) struct Shown {
     pub(super) rule: Acl,
 }
 
-impl Shown {
+impl KafkaBinding {
     pub(super) fn of(rule: Acl) -> Self {
         let principal = match &rule.principal {
             Principal::Anonymous => format!("User:{ANONYMOUS}"),
@@ -107,7 +107,7 @@ impl Shown {
 }
 
 /// Refuses a filter with a part that the client itself calls unknown, as Kafka does.
-pub(super) fn check_filter(filter: &DeleteAclsFilter) -> Result<(), Refused> {
+pub(super) fn check_filter(filter: &DeleteAclsFilter) -> Result<(), Refusal> {
     let parts =
         [filter.resource_type_filter, filter.pattern_type_filter, filter.operation, filter.permission_type];
     if parts.iter().all(|part| *part >= ANY) {
@@ -120,7 +120,7 @@ pub(super) fn check_filter(filter: &DeleteAclsFilter) -> Result<(), Refused> {
 }
 
 /// The rule that means the same as `binding`.
-pub(super) fn rule(binding: &AclCreation) -> Result<Acl, Refused> {
+pub(super) fn rule(binding: &AclCreation) -> Result<Acl, Refusal> {
     let rule = || {
         let effect = match binding.permission_type {
             ALLOW => Effect::Allow,

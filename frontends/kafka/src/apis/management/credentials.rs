@@ -20,7 +20,7 @@ use tidelog_messages::protocol::AccessRequest;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 
 use super::changes::Changes;
-use crate::errors::{self, Refused};
+use crate::errors::{self, Refusal};
 
 /// Kafka's limits.
 const ITERATIONS: RangeInclusive<u32> = 4096..=16_384;
@@ -31,9 +31,9 @@ const SHA_512: i8 = 2;
 /// The mechanisms of each user, with their iterations.
 type Users = BTreeMap<String, Vec<(ScramHash, u32)>>;
 /// A mechanism, and its new password. `None` removes the password.
-type Wanted = (i8, Option<ScramCredentialUpsertion>);
+type CredentialChange = (i8, Option<ScramCredentialUpsertion>);
 
-async fn users(broker: &Broker) -> Result<Users, Refused> {
+async fn users(broker: &Broker) -> Result<Users, Refusal> {
     broker.access().mechanisms().await.map_err(|error| errors::of_cluster(&error))
 }
 
@@ -84,7 +84,7 @@ pub(super) async fn alter(
     broker: &Broker,
     request: AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {
-    let mut wanted: BTreeMap<String, Vec<Wanted>> = BTreeMap::new();
+    let mut wanted: BTreeMap<String, Vec<CredentialChange>> = BTreeMap::new();
     for deletion in request.deletions {
         wanted.entry(deletion.name).or_default().push((deletion.mechanism, None));
     }
@@ -114,7 +114,7 @@ pub(super) async fn alter(
 }
 
 /// Checks the changes of one user, and makes one request of them.
-fn change(users: &Users, name: &str, wanted: Vec<Wanted>) -> Result<AccessRequest, Refused> {
+fn change(users: &Users, name: &str, wanted: Vec<CredentialChange>) -> Result<AccessRequest, Refusal> {
     if !Principal::is_name(name) {
         let problem = "the name must have 1 to 128 visible ASCII characters without `,` and `*`";
         return Err(refused(ErrorCode::UNACCEPTABLE_CREDENTIAL, problem));
@@ -148,7 +148,7 @@ fn change(users: &Users, name: &str, wanted: Vec<Wanted>) -> Result<AccessReques
     Ok(AccessRequest::ChangeKeys { name: name.to_owned(), changes: Box::new(changes) })
 }
 
-fn keys(hash: ScramHash, password: &ScramCredentialUpsertion) -> Result<ScramKeys, Refused> {
+fn keys(hash: ScramHash, password: &ScramCredentialUpsertion) -> Result<ScramKeys, Refusal> {
     let ScramCredentialUpsertion { iterations, salt, salted_password, .. } = password;
     let allowed = u32::try_from(*iterations).ok().filter(|found| ITERATIONS.contains(found));
     let salted = &salted_password.0;
@@ -170,6 +170,6 @@ fn keys(hash: ScramHash, password: &ScramCredentialUpsertion) -> Result<ScramKey
     Err(refused(ErrorCode::UNACCEPTABLE_CREDENTIAL, &problem))
 }
 
-fn refused(code: ErrorCode, problem: &str) -> Refused {
+fn refused(code: ErrorCode, problem: &str) -> Refusal {
     (code, format!("E2231 the user was not changed, because {problem}"))
 }

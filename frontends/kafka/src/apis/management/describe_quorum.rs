@@ -13,7 +13,7 @@ use tidelog_wire::address::Address;
 use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, RaftIndex};
 
 use crate::brokers::{host_of, number_of};
-use crate::errors::{self, Refused};
+use crate::errors::{self, Refusal};
 
 const TOPIC: &str = "__cluster_metadata";
 /// The name of the addresses at which nodes reach each other.
@@ -28,7 +28,7 @@ pub(super) async fn answer(broker: &Broker, request: &DescribeQuorumRequest) -> 
 async fn describe(
     broker: &Broker,
     request: &DescribeQuorumRequest,
-) -> Result<DescribeQuorumResponse, Refused> {
+) -> Result<DescribeQuorumResponse, Refusal> {
     let members = broker.cluster().members().await.map_err(|error| errors::of_cluster(&error))?;
     let asked = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |partition| (topic.topic_name.as_str(), partition.partition_index))

@@ -13,7 +13,7 @@ use tidelog_messages::kafka::{
     ReplicaElectionResult,
 };
 
-use crate::errors::{self, Refused};
+use crate::errors::{self, Refusal};
 
 /// Types of elections.
 const PREFERRED: i8 = 0;
@@ -71,7 +71,7 @@ pub(super) async fn answer(broker: &Broker, request: ElectLeadersRequest) -> Ele
     })
 }
 
-async fn begin(broker: &Broker, election_type: i8) -> Result<Topics, Refused> {
+async fn begin(broker: &Broker, election_type: i8) -> Result<Topics, Refusal> {
     broker.check(Operation::Alter, ResourceKind::Cluster, "").map_err(|error| errors::of_cluster(&error))?;
     if ![PREFERRED, UNCLEAN].contains(&election_type) {
         return Err((ErrorCode::INVALID_REQUEST, format!("{election_type} is no type of election")));
@@ -88,14 +88,14 @@ fn all(topics: &Topics) -> Vec<ElectLeadersTopic> {
 }
 
 /// Each partition has the error too, because version 0 has no other place for it.
-fn failed(asked: Vec<ElectLeadersTopic>, refused: &Refused) -> ElectLeadersResponse {
+fn failed(asked: Vec<ElectLeadersTopic>, refused: &Refusal) -> ElectLeadersResponse {
     ElectLeadersResponse { error_code: refused.0, ..response(asked, |_, _| Some(Err(refused.clone()))) }
 }
 
 /// Leaves out the partitions without a `result`.
 fn response(
     asked: Vec<ElectLeadersTopic>,
-    result: impl Fn(&str, i32) -> Option<Result<(), Refused>>,
+    result: impl Fn(&str, i32) -> Option<Result<(), Refusal>>,
 ) -> ElectLeadersResponse {
     let topics = asked.into_iter().filter_map(|ElectLeadersTopic { topic, partitions }| {
         let results = partitions.into_iter().filter_map(|partition_id| {

@@ -1,7 +1,7 @@
 //! `ListPartitionReassignments`: the replicas that the cluster moves, for example from a node that drains.
 //!
-//! A replica moves while the catalogue wants other members than the leader of its group has reported. Every node has
-//! both, so it can answer for groups without a replica on it.
+//! A replica moves while the catalogue wants other members than the leader of its raft group has reported.
+//! Every node has both, so it can answer for groups without a replica on it.
 //!
 //! Tools take an empty list for the end of a change of the number of replicas. So a partition is listed from that change on,
 //! also before the cluster has chosen its nodes.
@@ -13,10 +13,10 @@ use tidelog_messages::kafka::{
     ErrorCode, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
-use tidelog_messages::protocol::{MemberGroup, Want};
+use tidelog_messages::protocol::{MemberGroup, WantedRole};
 
 use crate::brokers::number_of;
-use crate::errors::{self, Refused};
+use crate::errors::{self, Refusal};
 
 pub(super) async fn answer(
     broker: &Broker,
@@ -31,7 +31,7 @@ pub(super) async fn answer(
 pub(super) async fn list(
     broker: &Broker,
     request: ListPartitionReassignmentsRequest,
-) -> Result<Vec<OngoingTopicReassignment>, Refused> {
+) -> Result<Vec<OngoingTopicReassignment>, Refusal> {
     let topics = broker.cluster().partition_groups().await.map_err(|error| errors::of_cluster(&error))?;
     let members = broker.cluster().members().await.map_err(|error| errors::of_cluster(&error))?;
     if !members.current {
@@ -76,10 +76,10 @@ pub(super) fn moving(group: &MemberGroup) -> Option<OngoingPartitionReassignment
         let votes = group.voters.contains(&wanted.replica);
         let learns = group.learners.contains(&wanted.replica);
         let nodes = match wanted.want {
-            Want::Gone => &mut removing,
-            Want::Voter if votes => &mut staying,
-            Want::Learner if votes || learns => &mut staying,
-            Want::Voter | Want::Learner => &mut adding,
+            WantedRole::Gone => &mut removing,
+            WantedRole::Voter if votes => &mut staying,
+            WantedRole::Learner if votes || learns => &mut staying,
+            WantedRole::Voter | WantedRole::Learner => &mut adding,
         };
         nodes.insert(number_of(wanted.node));
     }

@@ -16,7 +16,7 @@ use tidelog_messages::protocol::AccessRequest;
 use tidelog_messages::quotas::{Direction, Entity, Name, QuotaChange, RATE_MAX, RateChange, Rates};
 
 use super::changes::Changes;
-use crate::errors::{self, Refused};
+use crate::errors::{self, Refusal};
 
 /// Kafka's types of entities. Nobody has a quota of the last one.
 const USER: &str = "user";
@@ -48,7 +48,7 @@ pub(super) async fn describe(
 fn selected(
     quotas: &[(Entity, Rates)],
     request: &DescribeClientQuotasRequest,
-) -> Result<Vec<QuotaEntry>, Refused> {
+) -> Result<Vec<QuotaEntry>, Refusal> {
     let filter = filter(request)?;
     let is_selected = |entity: &Entity| {
         parts(entity).into_iter().all(|(kind, name)| match (filter.get(kind), name) {
@@ -61,7 +61,7 @@ fn selected(
     Ok(found.map(|(entity, rates)| entry(entity, *rates)).collect())
 }
 
-fn filter(request: &DescribeClientQuotasRequest) -> Result<Filter<'_>, Refused> {
+fn filter(request: &DescribeClientQuotasRequest) -> Result<Filter<'_>, Refusal> {
     let mut filter = Filter::new();
     for component in &request.components {
         let kind = component.entity_type.as_str();
@@ -128,7 +128,7 @@ pub(super) async fn alter(broker: &Broker, request: AlterClientQuotasRequest) ->
 }
 
 /// Translates the changes of one entity. The broker checks the names, and the range of the rates.
-fn change(alteration: &QuotaAlteration) -> Result<QuotaChange, Refused> {
+fn change(alteration: &QuotaAlteration) -> Result<QuotaChange, Refusal> {
     let mut change = QuotaChange::set(Entity::default(), Rates::default());
     for QuotaEntity { entity_type, entity_name } in &alteration.entity {
         let part = match entity_type.as_str() {
@@ -163,7 +163,7 @@ fn change(alteration: &QuotaAlteration) -> Result<QuotaChange, Refused> {
 }
 
 #[expect(clippy::as_conversions, reason = "the number is whole, and within the range of the type")]
-fn whole(key: &str, value: FloatBits) -> Result<u64, Refused> {
+fn whole(key: &str, value: FloatBits) -> Result<u64, Refusal> {
     let value = f64::from_bits(value.0);
     if value.fract() == 0.0 && (1.0..=RATE_MAX as f64).contains(&value) {
         // The nearest floating-point number is above the limit.
@@ -176,10 +176,10 @@ fn shown(name: &str) -> String {
     name.chars().take(SHOWN_MAX).collect()
 }
 
-fn unknown_type(kind: &str) -> Refused {
+fn unknown_type(kind: &str) -> Refusal {
     refused(&format!("there are no quotas for the entity type `{}`: use {USER} or {CLIENT_ID}", shown(kind)))
 }
 
-fn refused(problem: &str) -> Refused {
+fn refused(problem: &str) -> Refusal {
     (ErrorCode::INVALID_REQUEST, format!("E2234 the request about quotas was refused, because {problem}"))
 }

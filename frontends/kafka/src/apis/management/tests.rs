@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use tidelog_broker::test_node::{LIMITS, TestNode, acl, change_access, set_quota};
 use tidelog_broker::{Broker, NewSettings, Principal};
 use tidelog_messages::kafka::*;
-use tidelog_messages::protocol::{AccessRequest, MemberGroup, NewChannel, Want, WantedReplica};
+use tidelog_messages::protocol::{AccessRequest, MemberGroup, NewChannel, WantedReplica, WantedRole};
 use tidelog_messages::quotas::Rates;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
@@ -383,7 +383,7 @@ async fn a_node_without_a_majority_answers_with_errors_instead_of_empty_lists() 
 
 #[test]
 fn a_replica_moves_until_its_group_has_the_wanted_members() {
-    let moving = |wanted: &[(u64, Want)], voters: &[u64]| {
+    let moving = |wanted: &[(u64, WantedRole)], voters: &[u64]| {
         let wanted = (0..).zip(wanted).map(|(id, (node, want))| WantedReplica {
             replica: ReplicaId(id),
             node: NodeId(*node),
@@ -397,10 +397,13 @@ fn a_replica_moves_until_its_group_has_the_wanted_members() {
         Some([found.replicas, found.adding_replicas, found.removing_replicas])
     };
 
-    assert_eq!(moving(&[(5, Want::Voter), (6, Want::Voter), (7, Want::Learner)], &[0, 1]), None);
-    let moved = moving(&[(5, Want::Gone), (6, Want::Voter), (7, Want::Voter)], &[0, 1]);
+    assert_eq!(
+        moving(&[(5, WantedRole::Voter), (6, WantedRole::Voter), (7, WantedRole::Learner)], &[0, 1]),
+        None
+    );
+    let moved = moving(&[(5, WantedRole::Gone), (6, WantedRole::Voter), (7, WantedRole::Voter)], &[0, 1]);
     assert_eq!(moved, Some([vec![6, 7, 5], vec![7], vec![5]]));
-    let replaced = moving(&[(5, Want::Gone), (6, Want::Voter), (5, Want::Voter)], &[0, 1]);
+    let replaced = moving(&[(5, WantedRole::Gone), (6, WantedRole::Voter), (5, WantedRole::Voter)], &[0, 1]);
     assert_eq!(replaced, Some([vec![5, 6], vec![5], vec![]]));
 }
 

@@ -6,11 +6,11 @@
 //! problem that passes gets that code, also an unknown outcome.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, Later, PendingAcknowledgements, TakeLimits, TakenRecords, Worker,
+    BoxedFuture, Broker, BrokerError, ChannelRef, PendingAcknowledgements, TakeLimits, TakenRecords, Worker,
 };
 use tidelog_messages::access::Operation;
 use tidelog_messages::kafka::{
@@ -25,7 +25,7 @@ use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
 use super::ERROR_PAUSE;
 use crate::brokers::{endpoints, leader_hint};
 use crate::connection::Client;
-use crate::errors::{Refused, of_queue, refusal};
+use crate::errors::{Refusal, of_queue, refusal};
 use crate::partitions::offset;
 use crate::sessions::FAILED_MAX;
 use crate::share_sessions::{CLOSE, OPEN, ShareSession};
@@ -76,7 +76,7 @@ async fn fetch(
     version: i16,
     request: &ShareFetchRequest,
     budget: &mut ResponseBudget,
-) -> Result<(Duration, Partitions), Refused> {
+) -> Result<(Duration, Partitions), Refusal> {
     let broker = client.broker();
     let epoch = request.share_session_epoch;
     let (group, member, lock) = member(broker, &request.group_id, &request.member_id)?;
@@ -192,7 +192,7 @@ fn limit_failures(session: &ShareSession, partitions: &Partitions) {
 }
 
 /// Brings the session up to date.
-fn update(session: &ShareSession, named: &Partitions, request: &ShareFetchRequest) -> Result<(), Refused> {
+fn update(session: &ShareSession, named: &Partitions, request: &ShareFetchRequest) -> Result<(), Refusal> {
     let forgotten = request.forgotten_topics_data.iter();
     session.update(
         named.keys().copied(),
@@ -205,7 +205,7 @@ fn member<'a>(
     broker: &Broker,
     group: &'a Option<String>,
     member: &'a Option<String>,
-) -> Result<(&'a str, &'a str, Duration), Refused> {
+) -> Result<(&'a str, &'a str, Duration), Refusal> {
     let member = member.as_deref().filter(|member| (1..=TEXT_BYTES_MAX).contains(&member.len()));
     let invalid = || {
         (
@@ -218,7 +218,7 @@ fn member<'a>(
 }
 
 /// The error of a whole request. After a lost session, clients open a new one.
-fn of_request(error: &BrokerError) -> Refused {
+fn of_request(error: &BrokerError) -> Refusal {
     let code = of_queue(error);
     (
         if code == ErrorCode::NOT_LEADER_OR_FOLLOWER { ErrorCode::SHARE_SESSION_NOT_FOUND } else { code },
@@ -231,7 +231,7 @@ fn open(
     group: &str,
     member: &str,
     topics: &[ShareTopic],
-) -> Result<Arc<ShareSession>, Refused> {
+) -> Result<Arc<ShareSession>, Refusal> {
     if topics.iter().flat_map(|topic| &topic.partitions).any(|one| !one.acknowledgement_batches.is_empty()) {
         return Err((
             ErrorCode::INVALID_REQUEST,
@@ -244,7 +244,7 @@ fn open(
         .share_sessions
         .open(client.broker(), group, member)
         .map_err(|error| of_request(&error))?;
-    *client.share_session.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&session));
+    *client.share_session.lock() = Some(Arc::clone(&session));
     Ok(session)
 }
 
@@ -269,7 +269,7 @@ fn logs_of(
 }
 
 /// Acknowledgements that wait for their result.
-type Acknowledging = Vec<(TopicPartition, Option<LogId>, Later<Result<(), BrokerError>>)>;
+type AcknowledgementFutures = Vec<(TopicPartition, Option<LogId>, BoxedFuture<Result<(), BrokerError>>)>;
 
 fn begin(
     broker: &Broker,
@@ -277,7 +277,7 @@ fn begin(
     worker: &Worker,
     topics: &[ShareTopic],
     pending: &mut PendingAcknowledgements<'_>,
-) -> Acknowledging {
+) -> AcknowledgementFutures {
     // A request may name a partition twice, and has one result for it.
     let mut batches: BTreeMap<TopicPartition, Vec<&AcknowledgementBatch>> = BTreeMap::new();
     for topic in topics {
@@ -294,18 +294,18 @@ fn begin(
         let sent = log.clone().and_then(|log| {
             Ok(broker.queues().acknowledge_with_take(group, worker, log, ranges(&batches)?, pending))
         });
-        let result: Later<_> = sent.unwrap_or_else(|error| Box::pin(std::future::ready(Err(error))));
+        let result: BoxedFuture<_> = sent.unwrap_or_else(|error| Box::pin(std::future::ready(Err(error))));
         (place, log.ok(), result)
     };
     batches.into_iter().map(begin).collect()
 }
 
-async fn end(broker: &Broker, acknowledging: Acknowledging, partitions: &mut Partitions) {
+async fn end(broker: &Broker, acknowledging: AcknowledgementFutures, partitions: &mut Partitions) {
     for (place, log, result) in acknowledging {
         if let Err(error) = result.await {
             let found = entry(partitions, place);
             found.acknowledge_error_code = of_queue(&error);
-            found.acknowledge_error_message = Some(error.to_string());
+            found.acknowledge_error_message = Some(broker.with_channel_names(&error.to_string()));
             found.current_leader = leader_hint(broker, log, &error);
         }
     }
@@ -366,7 +366,7 @@ fn note(
         }
         Err(error) => {
             found.error_code = of_queue(&error);
-            found.error_message = Some(error.to_string());
+            found.error_message = Some(broker.with_channel_names(&error.to_string()));
             found.current_leader = leader_hint(broker, log, &error);
         }
     }

@@ -15,7 +15,7 @@ use tidelog_messages::protocol::{QueueInfo, ShareGroupInfo};
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
 
 use super::unknown_group;
-use crate::errors::{self, Refused, of_any, of_share_group};
+use crate::errors::{self, Refusal, of_any, of_share_group};
 use crate::partitions::offset;
 
 pub(super) async fn describe(
@@ -138,7 +138,7 @@ pub(super) async fn delete(
 ) -> DeleteShareGroupOffsetsResponse {
     let mut responses = Vec::new();
     let group = &request.group_id;
-    let failed = |refused: Refused| errors::refusal!(DeleteShareGroupOffsetsResponse, refused);
+    let failed = |refused: Refusal| errors::refusal!(DeleteShareGroupOffsetsResponse, refused);
     let existed = broker.catch_up_catalogue().await && broker.queues().exists(group);
     for topic_name in request.topics.into_iter().map(|topic| topic.topic_name).collect::<BTreeSet<_>>() {
         let deleted = broker.queues().delete(group, Some(&topic_name)).await;

@@ -8,19 +8,19 @@ use tidelog_messages::kafka::{
 };
 use tidelog_wire::ids::LogId;
 
-use crate::errors::{self, Knows};
+use crate::errors::{self, KnownCodes};
 
 pub(super) async fn answer(
     broker: &Broker,
     session: &TransactionSession,
-    knows: Knows,
+    knows: KnownCodes,
     request: AddPartitionsToTxnRequest,
 ) -> AddPartitionsToTxnResponse {
     let mut codes = Vec::new().into_iter();
     let rest = match add(broker, session, knows, &request).await {
         Ok(()) => ErrorCode::NONE,
-        Err(Failed::All(error_code)) => error_code,
-        Err(Failed::Each(each)) => {
+        Err(PartitionErrors::All(error_code)) => error_code,
+        Err(PartitionErrors::Each(each)) => {
             codes = each.into_iter();
             ErrorCode::OPERATION_NOT_ATTEMPTED
         }
@@ -40,7 +40,7 @@ pub(super) async fn answer(
     AddPartitionsToTxnResponse { results_by_topic_v3_and_below: topics.collect(), throttle_time_ms: 0 }
 }
 
-enum Failed {
+enum PartitionErrors {
     All(ErrorCode),
     /// The error of each partition that has one.
     Each(Vec<Option<ErrorCode>>),
@@ -49,30 +49,34 @@ enum Failed {
 async fn add(
     broker: &Broker,
     session: &TransactionSession,
-    knows: Knows,
+    knows: KnownCodes,
     request: &AddPartitionsToTxnRequest,
-) -> Result<(), Failed> {
+) -> Result<(), PartitionErrors> {
     let id = &request.v3_and_below_transactional_id;
-    let all = |error| Failed::All(errors::of_coordinator(&error, knows));
+    let all = |error| PartitionErrors::All(errors::of_coordinator(&error, knows));
     broker.check(Operation::Write, ResourceKind::Transaction, id).map_err(all)?;
 
     let mut logs = find(broker, knows, &request.v3_and_below_topics);
     if logs.iter().any(Result::is_err) {
         // The client may have created the topic a moment ago, and librdkafka aborts after such an error.
         if !broker.catch_up_catalogue().await {
-            return Err(Failed::All(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
+            return Err(PartitionErrors::All(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
         }
         logs = find(broker, knows, &request.v3_and_below_topics);
     }
 
     let Ok(found) = logs.iter().copied().collect::<Result<Vec<LogId>, _>>() else {
-        return Err(Failed::Each(logs.into_iter().map(Result::err).collect()));
+        return Err(PartitionErrors::Each(logs.into_iter().map(Result::err).collect()));
     };
     let producer = super::run(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
     broker.transactions().add_logs(session, id.as_str(), producer, &found).await.map_err(all)
 }
 
-fn find(broker: &Broker, knows: Knows, topics: &[AddPartitionsToTxnTopic]) -> Vec<Result<LogId, ErrorCode>> {
+fn find(
+    broker: &Broker,
+    knows: KnownCodes,
+    topics: &[AddPartitionsToTxnTopic],
+) -> Vec<Result<LogId, ErrorCode>> {
     let mut logs = Vec::new();
     for topic in topics {
         let channel = broker.channels().find_channel(ChannelRef::Name(&topic.name), Operation::Write);

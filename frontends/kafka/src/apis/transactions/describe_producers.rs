@@ -27,7 +27,7 @@ pub(super) async fn answer(broker: &Broker, request: DescribeProducersRequest) -
                 Ok(active_producers) => PartitionProducers { active_producers, ..none },
                 Err(error) => PartitionProducers {
                     error_code: errors::of_read(&error, false),
-                    error_message: Some(error.to_string()),
+                    error_message: Some(broker.with_channel_names(&error.to_string())),
                     ..none
                 },
             });

@@ -9,7 +9,7 @@ use tidelog_messages::kafka::{
 };
 use tidelog_messages::protocol::{TransactionInfo, TransactionStatus, TransactionSummary};
 
-use crate::errors::{self, Knows};
+use crate::errors::{self, KnownCodes};
 
 /// The states that Kafka has. No id is in one of the last two here.
 const STATES: [&str; 8] = [
@@ -46,7 +46,7 @@ pub(super) async fn describe(
         let found = match broker.transactions().describe(&transactional_id).await {
             Ok(Some(info)) => described(broker, &info),
             Ok(None) => failed(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND),
-            Err(error) => failed(errors::of_coordinator(&error, Knows::default())),
+            Err(error) => failed(errors::of_coordinator(&error, KnownCodes::default())),
         };
         response.transaction_states.push(DescribedTransaction { transactional_id, ..found });
     }

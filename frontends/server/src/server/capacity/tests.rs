@@ -15,7 +15,7 @@ fn configuration(flags: &[&str]) -> Result<Configuration, ConfigError> {
 
 /// The capacity of a node in a container with so many MiB and open files, and its warnings.
 fn capacity(flags: &[&str], mib: u64, open_files: u64) -> (Capacity, Vec<String>) {
-    let memory = Some(Available { bytes: mib << 20, source: "the container's limit" });
+    let memory = Some(AvailableMemory { bytes: mib << 20, source: "the container's limit" });
     let configuration = configuration(flags).unwrap();
     let capacity = Capacity::of(&configuration, Machine { memory, open_files: Some(open_files) }, 3);
     (capacity, capacity.excesses(&configuration.settings).iter().map(ToString::to_string).collect())

@@ -26,14 +26,15 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_wire::lengths::wide;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::{QueuePosition, STALL_TICKS, STEP_BYTES, Stalled, WANTED_STALL_TICKS};
-use tidelog_broker::{Broker, Budget, InUse, Principal, Share};
+use super::{QueuePosition, STALL_TICKS, STEP_BYTES, StallReason, WANTED_STALL_TICKS};
+use tidelog_broker::{Broker, Budget, LimitUsage, Principal, Share};
 
 /// Largest request that counts as small.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -103,7 +104,7 @@ impl RequestBudget {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Waits for `bytes` of the budget. A caller that stops waiting holds nothing.
@@ -131,13 +132,17 @@ impl RequestBudget {
     }
 
     /// A principal whose requests wait because it has its part.
-    pub(in crate::session) fn at_limit(&self) -> Option<InUse> {
+    pub(in crate::session) fn at_limit(&self) -> Option<LimitUsage> {
         let state = self.state();
         let owner @ Owner { client, .. } = state.at_limit.first()?;
         let waiting =
             state.waiting.values().filter(|waiter| waiter.owner == *owner).map(|waiter| waiter.bytes);
         let used = wide(waiting.chain(state.used_by.get(owner).copied()).sum());
-        Some(InUse { owner: Some(Principal::clone(client)), used, max: wide(owner.bytes_max(self.bytes)) })
+        Some(LimitUsage {
+            owner: Some(Principal::clone(client)),
+            used,
+            max: wide(owner.bytes_max(self.bytes)),
+        })
     }
 }
 
@@ -296,10 +301,10 @@ impl ConnectionRequests {
         bytes: usize,
         may_write: bool,
         stall: Duration,
-    ) -> Result<RequestShare, Stalled> {
+    ) -> Result<RequestShare, StallReason> {
         tokio::time::timeout(stall * WAIT_STALLS, self.take(bytes, may_write))
             .await
-            .map_err(|_| Stalled::Waiting)
+            .map_err(|_| StallReason::Waiting)
     }
 
     fn hold(&self, claim: Claim, bytes: usize) -> Arc<Holder> {
@@ -315,12 +320,12 @@ impl ConnectionRequests {
     }
 
     fn holders(&self) -> MutexGuard<'_, Vec<Weak<Holder>>> {
-        self.holders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holders.lock()
     }
 
     /// Completes when a request of this connection is stalled. The caller must then close the
     /// connection. Runs no timer while the connection has nothing of the node's budget.
-    pub(in crate::session) async fn stalled(&self, stall: Duration) -> Stalled {
+    pub(in crate::session) async fn stalled(&self, stall: Duration) -> StallReason {
         loop {
             let is_idle = self.holders().is_empty();
             if is_idle {
@@ -333,7 +338,7 @@ impl ConnectionRequests {
         }
     }
 
-    fn tick(&self) -> Option<Stalled> {
+    fn tick(&self) -> Option<StallReason> {
         let mut holders = self.holders();
         holders.retain(|holder| holder.strong_count() > 0);
         holders.iter().filter_map(Weak::upgrade).find_map(|holder| {
@@ -342,11 +347,11 @@ impl ConnectionRequests {
             let ticks = holder.ticks.fetch_add(1, Ordering::Relaxed);
             match (holder.missing.load(Ordering::Relaxed), is_wanted) {
                 (0, false) => None,
-                (0, true) => (ticks >= STALL_TICKS).then_some(Stalled::Unanswered),
-                (_, false) => (ticks >= STALL_TICKS).then_some(Stalled::Incomplete),
+                (0, true) => (ticks >= STALL_TICKS).then_some(StallReason::Unanswered),
+                (_, false) => (ticks >= STALL_TICKS).then_some(StallReason::Incomplete),
                 (_, true) => {
                     let wanted = holder.wanted_ticks.fetch_add(1, Ordering::Relaxed);
-                    (ticks >= WANTED_STALL_TICKS || wanted >= STALL_TICKS).then_some(Stalled::Incomplete)
+                    (ticks >= WANTED_STALL_TICKS || wanted >= STALL_TICKS).then_some(StallReason::Incomplete)
                 }
             }
         })

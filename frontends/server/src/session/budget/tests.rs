@@ -1,6 +1,6 @@
 use futures_util::FutureExt as _;
 use tidelog_broker::test_node::LIMITS;
-use tidelog_broker::{Effects, Later, MemoryLimit, ResponseBudget as _};
+use tidelog_broker::{BoxedFuture, Effects, MemoryLimit, ResponseBudget as _};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tokio::time::{Instant, timeout};
@@ -39,9 +39,9 @@ fn flood(total: &Arc<TotalBudget>, user: &str, bytes: usize) -> Vec<ResponseBudg
 }
 
 /// A batch that has begun to wait.
-fn waiting(total: &Arc<TotalBudget>, user: &str, bytes: usize) -> Later<ResponseBudget> {
+fn waiting(total: &Arc<TotalBudget>, user: &str, bytes: usize) -> BoxedFuture<ResponseBudget> {
     let mut response = response(total, user);
-    let mut granted: Later<ResponseBudget> = Box::pin(async move {
+    let mut granted: BoxedFuture<ResponseBudget> = Box::pin(async move {
         response.grow(bytes).await;
         response
     });
@@ -72,7 +72,7 @@ async fn unread_responses_become_smaller_have_a_limit_and_never_stop_small_batch
 
 /// The reason and the seconds after which the connection of a `response` of 16 MiB is closed. Its client receives one step
 /// in each `period` of seconds, but never the last one.
-async fn closed(response: ResponseBudget, period: u64) -> (Stalled, u64) {
+async fn closed(response: ResponseBudget, period: u64) -> (StallReason, u64) {
     let connection = Arc::clone(&response.connection);
     let started = Instant::now();
     let mut chunks = vec![Bytes::from(vec![0_u8; BATCH_BYTES_CAP])];
@@ -95,12 +95,12 @@ async fn closed(response: ResponseBudget, period: u64) -> (Stalled, u64) {
 #[tokio::test(start_paused = true)]
 async fn an_unread_response_closes_its_connection_and_sooner_if_its_memory_is_wanted() {
     for (period, waiter, expected) in [
-        (1_000, None, (Stalled::Overdue, 159)),
-        (1, None, (Stalled::Overdue, 159)),
-        (1_000, Some("eve"), (Stalled::Unread, 4)),
-        (1_000, Some("bob"), (Stalled::Unread, 4)),
+        (1_000, None, (StallReason::Overdue, 159)),
+        (1, None, (StallReason::Overdue, 159)),
+        (1_000, Some("eve"), (StallReason::Unread, 4)),
+        (1_000, Some("bob"), (StallReason::Unread, 4)),
         // It reads fast enough until only the last step is left, after 126 s.
-        (2, Some("eve"), (Stalled::Unread, 130)),
+        (2, Some("eve"), (StallReason::Unread, 130)),
     ] {
         let total = budget_of(512);
         let mut unread = flood(&total, "eve", BATCH_BYTES_CAP);

@@ -11,7 +11,7 @@ fn too_large(producer: &Producer) -> Batch {
     let stamp = ProducerStamp { id: ProducerId(producer.run.0), epoch: producer.run.1, first_sequence: 0 };
     let limits = BuilderLimits { batch_bytes_max: 4 << 20, ..BuilderLimits::default() };
     let mut large = BatchBuilder::new(Codec::None, limits);
-    assert_eq!(large.push(TimestampMs(0), None, Some(&vec![0; 2 << 20]), &[]).unwrap(), Pushed::Taken);
+    assert_eq!(large.push(TimestampMs(0), None, Some(&vec![0; 2 << 20]), &[]).unwrap(), PushOutcome::Taken);
     large.build(Some(stamp)).unwrap().in_transaction()
 }
 
@@ -254,7 +254,7 @@ async fn the_same_record_at_another_time_is_no_duplicate_of_a_late_one() {
 
     let stamp = ProducerStamp { id: ProducerId(producer.run.0), epoch: producer.run.1, first_sequence: 0 };
     let mut again = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    assert_eq!(again.push(TimestampMs(8), None, Some(b"7"), &[]).unwrap(), Pushed::Taken);
+    assert_eq!(again.push(TimestampMs(8), None, Some(b"7"), &[]).unwrap(), PushOutcome::Taken);
     let again = again.build(Some(stamp)).unwrap().in_transaction();
     let own = [producer.send_batch(0, again.clone()).await, producer.send_batch(0, again).await];
     assert_eq!(own, [ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER]);

@@ -20,7 +20,7 @@ async fn in_flight(
     let permit = producer.buffer.clone().acquire_owned().await.unwrap();
     let (reporter, delivery) = Reporter::new(Arc::default());
     let record = NewRecord::value("flight 0");
-    task.take(Queued::Record(QueuedRecord { record, bytes: 8, permit, reporter }));
+    task.take(QueueItem::Record(QueuedRecord { record, bytes: 8, permit, reporter }));
 
     // Closing the queue ends the linger time.
     drop(queue);
@@ -64,7 +64,7 @@ async fn the_first_record_fails_with_the_error_itself() {
         let permit = producer.buffer.clone().acquire_owned().await.unwrap();
         let (reporter, delivery) = Reporter::new(Arc::default());
         let record = NewRecord::value(value);
-        task.take(Queued::Record(QueuedRecord { record, bytes: 8, permit, reporter }));
+        task.take(QueueItem::Record(QueuedRecord { record, bytes: 8, permit, reporter }));
         deliveries.push(delivery);
     }
 

@@ -4,7 +4,7 @@
 use tidelog_wire::certificates::CertificatePurpose;
 use tidelog_wire::codes::Code;
 
-use super::super::usage::{CoordinatedGroups, ReadPosition, ReplicaSize, Traffic, Unread};
+use super::super::usage::{CoordinatedGroups, ReadPosition, ReplicaSize, Traffic, UnreadRecords};
 use super::*;
 
 const TIME: TimestampMs = TimestampMs(1_700_000_000_000);
@@ -201,7 +201,10 @@ fn usage() -> [UsageAnswer; 8] {
             groups: vec![(lag, vec![POSITION])],
             next: Some("shipping".to_owned()),
         }),
-        UsageAnswer::NodeUnread(vec![None, Some(Unread { end: Offset(10), records: 3, seconds: Some(4) })]),
+        UsageAnswer::NodeUnread(vec![
+            None,
+            Some(UnreadRecords { end: Offset(10), records: 3, seconds: Some(4) }),
+        ]),
         UsageAnswer::NodeHistory { samples: vec![sample], now: TIME },
     ]
 }

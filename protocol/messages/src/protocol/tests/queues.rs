@@ -81,8 +81,8 @@ pub(super) fn requests() -> Vec<Request> {
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
-    let acquired = vec![Acquired { first: Offset(7), last: Offset(8), deliveries: 2 }];
-    let taken = Taken {
+    let acquired = vec![AcquiredRange { first: Offset(7), last: Offset(8), deliveries: 2 }];
+    let taken = TakeResult {
         holder: 77,
         lock_ms: 30,
         has_work: false,

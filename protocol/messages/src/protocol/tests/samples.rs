@@ -182,7 +182,11 @@ pub(super) fn cluster() -> Answer {
         groups: vec![MemberGroup {
             group: GroupId(2),
             leader: Some(NodeId(1)),
-            wanted: vec![wanted(1, 0, Want::Voter), wanted(4, 2, Want::Learner), wanted(3, 1, Want::Gone)],
+            wanted: vec![
+                wanted(1, 0, WantedRole::Voter),
+                wanted(4, 2, WantedRole::Learner),
+                wanted(3, 1, WantedRole::Gone),
+            ],
             voters: vec![ReplicaId(1), ReplicaId(3)],
             learners: vec![ReplicaId(4)],
         }],

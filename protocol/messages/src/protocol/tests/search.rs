@@ -92,7 +92,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
     let answers = [
         SearchAnswer::Page(Box::new(page)),
         SearchAnswer::Bounds(vec![LogBounds { partition, start, stable: Offset(5), end }]),
-        SearchAnswer::Scanned(Scanned { items, rest: start..end, time: Some(TimestampMs(1)) }),
+        SearchAnswer::Scanned(ScanResult { items, rest: start..end, time: Some(TimestampMs(1)) }),
     ];
     answers.map(|answer| Ok(Answer::Search(answer))).into()
 }

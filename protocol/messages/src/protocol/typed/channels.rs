@@ -8,7 +8,7 @@ use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition, ProducerId}
 use super::TypedRequest;
 use crate::protocol::{
     Answer, AppendRequest, AppendedPart, ChannelOptions, CopyPurpose, CreatedChannel, CursorInfo, ErrorReply,
-    LogBounds, MetadataInfo, NewChannel, OffsetSpec, Request, Scan, Scanned, Search, SearchAnswer,
+    LogBounds, MetadataInfo, NewChannel, OffsetSpec, Request, Scan, ScanResult, Search, SearchAnswer,
     SearchPage, SearchRequest, SettingInfo, VerifiedPart,
 };
 
@@ -136,7 +136,7 @@ pub fn log_bounds(
 }
 
 /// A leader's part of a search.
-pub fn scan(scan: Scan) -> TypedRequest<Scanned> {
+pub fn scan(scan: Scan) -> TypedRequest<ScanResult> {
     let request = Request::Search(SearchRequest::Scan(Box::new(scan)));
     TypedRequest::new(request, content!(Answer::Search(SearchAnswer::Scanned(scanned)) => scanned))
 }

@@ -7,8 +7,8 @@ use super::TypedRequest;
 use crate::protocol::{
     Answer, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, DeadLetterAction, DeadLetterInfo,
     LetterGaps, OpenRecords, OpenSelection, QueueAnswer, QueueInfo, QueueRequest, QueueStart, QueueStep,
-    Request, Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, Taken, TransactionAnswer,
-    TransactionInfo, TransactionRequest, TransactionSummary,
+    Request, Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, TakeResult,
+    TransactionAnswer, TransactionInfo, TransactionRequest, TransactionSummary,
 };
 
 /// The consumer groups that one raft group stores.
@@ -48,7 +48,7 @@ pub fn share_group(group: &str) -> TypedRequest<Option<ShareGroupInfo>> {
 }
 
 /// Takes records for a worker of another node. The answer has their batches, because it has no payload between nodes.
-pub fn forwarded_take(take: TakeRequest) -> TypedRequest<(Taken, Vec<Vec<u8>>)> {
+pub fn forwarded_take(take: TakeRequest) -> TypedRequest<(TakeResult, Vec<Vec<u8>>)> {
     let request = Request::Queues(QueueRequest::Take(take));
     TypedRequest::new(
         request,

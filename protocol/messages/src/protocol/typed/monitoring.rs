@@ -9,7 +9,7 @@ use crate::protocol::{
     Answer, ChangePreview, ChannelReaders, ChannelUsage, ConnectionFilter, ConnectionList, CoordinatedGroups,
     EventPage, EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest, LogStarts, Losses,
     NodeReaders, NodeReport, ProposedChange, QueueTotals, QueueUsage, ReadPosition, ReplicaSize, Request,
-    Sample, Traffic, Unread, UsageAnswer, UsageRequest,
+    Sample, Traffic, UnreadRecords, UsageAnswer, UsageRequest,
 };
 
 /// The verdict for the cluster.
@@ -70,7 +70,7 @@ pub fn node_groups(from: String, only: bool) -> TypedRequest<CoordinatedGroups> 
 }
 
 /// What is unread behind each of these positions.
-pub fn node_unread(positions: Vec<ReadPosition>) -> TypedRequest<Vec<Option<Unread>>> {
+pub fn node_unread(positions: Vec<ReadPosition>) -> TypedRequest<Vec<Option<UnreadRecords>>> {
     let request = Request::Usage(UsageRequest::NodeUnread(positions));
     TypedRequest::new(request, content!(Answer::Usage(UsageAnswer::NodeUnread(unread)) => unread))
 }

@@ -35,19 +35,19 @@ fn backed_up(policy: &str) -> Model {
 }
 
 /// A restore and its result, which a test can spoil.
-struct Restored {
+struct RestoreCase {
     report: Report,
-    observed: Observed,
+    observed: Observation,
 }
 
-impl Restored {
+impl RestoreCase {
     /// A right restore of the current state.
     fn of(model: &Model) -> Self {
         let offsets = [0, model.now.channels["orders"].logs[&LOG.partition].end];
         let log = ReportedLog { channel: "orders".to_owned(), offsets, ..ReportedLog::default() };
         let records = [(LOG, model.logs[&LOG].records.clone())].into();
         let report = Report { complete: true, partitions: vec![log], missing: Vec::new() };
-        Self { report, observed: Observed { state: model.now.clone(), records } }
+        Self { report, observed: Observation { state: model.now.clone(), records } }
     }
 
     fn records(&mut self) -> &mut Records {
@@ -70,20 +70,20 @@ impl Restored {
     }
 
     fn as_backup(&self, model: &Model) -> String {
-        Expected::new(model, model.backups.first()).check(&self.report, &self.observed, &[]).join("; ")
+        ExpectedRestore::new(model, model.backups.first()).check(&self.report, &self.observed, &[]).join("; ")
     }
 
     fn as_newest(&self, model: &Model, archived: Range<u64>) -> String {
-        Expected::new(model, None).check(&self.report, &self.observed, &[(LOG, archived)]).join("; ")
+        ExpectedRestore::new(model, None).check(&self.report, &self.observed, &[(LOG, archived)]).join("; ")
     }
 }
 
 #[test]
 fn every_wrong_part_of_a_restored_backup_is_found() {
     let model = backed_up("delete");
-    assert_eq!(Restored::of(&model).as_backup(&model), "");
-    let finds = |violation: &str, spoil: fn(&mut Restored)| {
-        let mut restored = Restored::of(&model);
+    assert_eq!(RestoreCase::of(&model).as_backup(&model), "");
+    let finds = |violation: &str, spoil: fn(&mut RestoreCase)| {
+        let mut restored = RestoreCase::of(&model);
         spoil(&mut restored);
         let found = restored.as_backup(&model);
         assert!(found.contains(violation), "`{found}` lacks `{violation}`");
@@ -104,7 +104,7 @@ fn every_wrong_part_of_a_restored_backup_is_found() {
 fn a_gap_needs_a_harmed_object_and_must_be_listed() {
     let mut model = backed_up("delete");
     model.harms.push(Harm::Records { log: LOG, offsets: 2..5, is_final: false });
-    let gap = |from, to| Restored::of(&model).without(from..to);
+    let gap = |from, to| RestoreCase::of(&model).without(from..to);
     assert_eq!(gap(2, 5).listing_as_lost([2, 5]).as_backup(&model), "");
     assert!(gap(2, 5).as_backup(&model).contains("not listed as lost"));
     assert!(gap(2, 6).listing_as_lost([2, 6]).as_backup(&model).contains("no object of them was harmed"));
@@ -117,26 +117,26 @@ fn a_gap_needs_a_harmed_object_and_must_be_listed() {
 #[test]
 fn the_newest_state_has_all_archived_records_and_a_backup_no_later_ones() {
     let mut model = backed_up("delete");
-    let at_backup = Restored::of(&model);
+    let at_backup = RestoreCase::of(&model);
     append(&mut model, 10..20);
     assert_eq!(at_backup.as_newest(&model, 0..10), "");
     assert!(at_backup.as_newest(&model, 10..20).contains("ignores the archived records"));
-    assert_eq!(Restored::of(&model).as_newest(&model, 10..20), "");
-    assert!(Restored::of(&model).as_backup(&model).contains("behind 10"));
+    assert_eq!(RestoreCase::of(&model).as_newest(&model, 10..20), "");
+    assert!(RestoreCase::of(&model).as_backup(&model).contains("behind 10"));
 }
 
 #[test]
 fn compaction_excuses_all_but_the_last_record_of_each_key() {
     let model = backed_up("compact");
-    assert_eq!(Restored::of(&model).without(0..7).as_backup(&model), "");
-    assert!(Restored::of(&model).without(0..8).as_backup(&model).contains("1 records from 7 to 7"));
+    assert_eq!(RestoreCase::of(&model).without(0..7).as_backup(&model), "");
+    assert!(RestoreCase::of(&model).without(0..8).as_backup(&model).contains("1 records from 7 to 7"));
 }
 
 /// The store lost a segment of a backup, and the nodes had compacted it since.
 #[test]
 fn a_later_compaction_needs_a_harmed_object_and_must_be_listed() {
     let mut model = backed_up("compact");
-    let mut restored = Restored::of(&model).without(0..8);
+    let mut restored = RestoreCase::of(&model).without(0..8);
     model.record_moment();
     append(&mut model, 10..11);
 
@@ -155,7 +155,7 @@ fn a_later_compaction_needs_a_harmed_object_and_must_be_listed() {
 #[test]
 fn a_later_trim_excuses_no_record_of_a_backup() {
     let mut model = backed_up("delete");
-    let mut restored = Restored::of(&model).without(0..4);
+    let mut restored = RestoreCase::of(&model).without(0..4);
     model.log_mut(LOG).unwrap().start = 4;
     model.record_moment();
     restored.report.partitions[0].removed = vec![[0, 4]];
@@ -168,7 +168,7 @@ fn a_later_trim_excuses_no_record_of_a_backup() {
 fn a_damaged_checkpoint_excuses_only_a_restore_that_says_so() {
     let mut model = backed_up("delete");
     model.harms.push(Harm::State { backup: Some("first".to_owned()), is_lost: false });
-    let mut restored = Restored::of(&model);
+    let mut restored = RestoreCase::of(&model);
     restored.log().positions.clear();
     assert!(restored.as_backup(&model).contains("billing"));
     restored.report.complete = false;

@@ -17,7 +17,7 @@ use tidelog_wire::lengths::wide;
 
 use super::{BACKUPS, BUSY, CHANNEL, Fate, IDLE, JobId, Jobs, LETTERS, WAIT, now_ms, queues_of, settings};
 use crate::disaster::kafka::retry;
-use crate::disaster::world::{Lost, World, ensure_none};
+use crate::disaster::world::{LostCluster, World, ensure_none};
 use crate::error::{ChaosError, Result};
 use crate::wait;
 
@@ -50,7 +50,7 @@ struct RestoredJobs {
 
 impl World<'_> {
     /// Checks the jobs that a restore of everything has returned. Then restores and checks their other states.
-    pub(in crate::disaster) async fn restore_jobs(&mut self, jobs: &Jobs, lost: &Lost) -> Result<()> {
+    pub(in crate::disaster) async fn restore_jobs(&mut self, jobs: &Jobs, lost: &LostCluster) -> Result<()> {
         let group =
             retry("describes a share group", async || self.site.client.admin().share_group(BUSY).await)
                 .await?;
@@ -79,7 +79,12 @@ impl World<'_> {
     }
 
     /// Restores one channel under a new name, which it returns. Sometimes a first attempt is interrupted.
-    async fn restore_copy(&mut self, lost: &Lost, channel: &str, backup: Option<&str>) -> Result<String> {
+    async fn restore_copy(
+        &mut self,
+        lost: &LostCluster,
+        channel: &str,
+        backup: Option<&str>,
+    ) -> Result<String> {
         let url = lost.store.url();
         let copy = format!("copy-{}", self.unique());
         let lost_at = lost.time_flag();

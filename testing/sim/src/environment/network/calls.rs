@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::transport::{Asker, BulkObject, Later, Receivers, Remote, Transfer, TransportError};
+use tidelog_consensus::transport::{
+    Asker, BoxFuture, BulkObject, Receivers, RemoteEnd, Transfer, TransportError,
+};
 use tidelog_node::runtime::Executor;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::lengths::narrow;
@@ -104,7 +106,7 @@ impl Link {
 
         // From here on the peer may have executed the request, which `NotConnected` would deny.
         let unanswered = || TransportError::Timeout {
-            peer: Remote::Node(node),
+            peer: RemoteEnd::Node(node),
             action: "answer a request",
             limit: GIVE_UP,
         };
@@ -131,7 +133,7 @@ impl Link {
         };
 
         let late =
-            TransportError::Timeout { peer: Remote::Node(node), action: "answer an echo", limit: within };
+            TransportError::Timeout { peer: RemoteEnd::Node(node), action: "answer an echo", limit: within };
         let executor: &dyn Executor = &self.process;
         executor.timeout(within, there_and_back).await.unwrap_or(Err(late))
     }
@@ -181,7 +183,7 @@ struct Pieces {
 }
 
 impl Transfer for Pieces {
-    fn next(&mut self) -> Later<'_, Result<Option<Bytes>, TransportError>> {
+    fn next(&mut self) -> BoxFuture<'_, Result<Option<Bytes>, TransportError>> {
         Box::pin(async move {
             let node = self.from;
             let position = self.position;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_consensus::core::Lane;
 use tidelog_consensus::transport::{
-    Directory, Dropped, Fullness, Identity, LaneStream, Later, LinkCounts, Network, Pieces, Receivers,
+    BoxFuture, Directory, DropReason, Fullness, Identity, LaneStream, LinkCounts, Network, Pieces, Receivers,
     Transfer, TransportError, TransportMetrics,
 };
 use tidelog_wire::ids::{GroupId, NodeId};
@@ -97,21 +97,21 @@ impl Link {
         stream: LaneStream,
         bytes: usize,
         receive: impl Fn(&Process<Report>, &Receivers) + Clone + Send + 'static,
-    ) -> Result<(), Dropped> {
+    ) -> Result<(), DropReason> {
         let now = self.process.time();
         let mut state = self.links.state();
         let own = state.ends.get(&self.node).filter(|own| own.process.number == self.process.number);
         // A killed process sends nothing, although its tasks are dropped only afterwards.
-        let Some(own) = own else { return Err(Dropped::NotConnected) };
-        let Some(peer) = own.peers.get(&to).copied() else { return Err(Dropped::NotConnected) };
+        let Some(own) = own else { return Err(DropReason::NotConnected) };
+        let Some(peer) = own.peers.get(&to).copied() else { return Err(DropReason::NotConnected) };
         if !peer.is_member {
             state.counts.of_guests = state.counts.of_guests.saturating_add(1);
-            return Err(Dropped::Guest);
+            return Err(DropReason::Guest);
         }
 
         let from = self.node;
         let serial = peer.serial;
-        let queued = state.transmit(from, to, Stream::Lane(stream), bytes, now).ok_or(Dropped::Full)?;
+        let queued = state.transmit(from, to, Stream::Lane(stream), bytes, now).ok_or(DropReason::Full)?;
         for delay in state.arrivals(from, to) {
             // The peer's process may have ended. The sender does not know that yet.
             let Some(end) = state.ends.get(&to) else { return Ok(()) };
@@ -136,7 +136,7 @@ pub(super) fn control_lane() -> LaneStream {
 }
 
 impl Network for Link {
-    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), Dropped> {
+    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), DropReason> {
         let message = message.joined();
         let from = self.node;
         let session = self.session;
@@ -159,7 +159,7 @@ impl Network for Link {
         }
     }
 
-    fn ask(&self, node: NodeId, request: Bytes) -> Later<'_, Result<Bytes, TransportError>> {
+    fn ask(&self, node: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, TransportError>> {
         Box::pin(self.call(node, request))
     }
 
@@ -168,7 +168,7 @@ impl Network for Link {
         from: NodeId,
         request: Bytes,
         position: u64,
-    ) -> Later<'_, Result<Box<dyn Transfer>, TransportError>> {
+    ) -> BoxFuture<'_, Result<Box<dyn Transfer>, TransportError>> {
         Box::pin(self.open(from, request, position))
     }
 
@@ -177,7 +177,7 @@ impl Network for Link {
         to: NodeId,
         _: &'a [u8],
         within: Duration,
-    ) -> Later<'a, Result<(), TransportError>> {
+    ) -> BoxFuture<'a, Result<(), TransportError>> {
         Box::pin(self.round_trip(to, within))
     }
 
@@ -226,7 +226,7 @@ impl Network for Link {
         Arc::default()
     }
 
-    fn stop(&self) -> Later<'_, ()> {
+    fn stop(&self) -> BoxFuture<'_, ()> {
         self.introduce_anew();
         self.links.leave(self.node);
         Box::pin(std::future::ready(()))

@@ -4,15 +4,16 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tidelog_node::runtime::{Clock, Executor, Fatal, Job, NodeThread};
+use parking_lot::Mutex;
+use tidelog_node::runtime::{Clock, Executor, FatalHook, Job, NodeThread};
 use tidelog_wire::ids::TimestampMs;
 
-use super::{End, Processes, Ready, Task, Thread, WaitsFor, locked};
+use super::{End, Processes, Resource, Task, TaskWaker, Thread};
 use crate::schedule::Micros;
 
 /// One process of a node: its executor and its clock.
@@ -41,7 +42,7 @@ impl<R: Send + 'static> Process<R> {
     /// Whether the process was not killed.
     #[must_use]
     pub fn is_alive(&self) -> bool {
-        locked(&self.processes.state).processes.contains_key(&self.number)
+        self.processes.state.lock().processes.contains_key(&self.number)
     }
 
     /// The current virtual time.
@@ -53,27 +54,27 @@ impl<R: Send + 'static> Process<R> {
     /// Whether the process is paused by [`Processes::pause`].
     #[must_use]
     pub fn is_paused(&self) -> bool {
-        let state = locked(&self.processes.state);
+        let state = self.processes.state.lock();
         state.processes.get(&self.number).is_some_and(|running| running.paused_until > state.now)
     }
 
     /// Reports something to the simulation, unless the process was killed.
     pub fn report(&self, report: R) {
         if self.is_alive() {
-            locked(&self.processes.reports).push((self.number, report));
+            self.processes.reports.lock().push((self.number, report));
         }
     }
 
     /// Runs `task` after `micros`.
     pub fn spawn_after(&self, micros: u64, task: Job) {
-        let mut state = locked(&self.processes.state);
+        let mut state = self.processes.state.lock();
         if !state.processes.contains_key(&self.number) {
             drop(state);
             return drop(task);
         }
 
         let number = state.number();
-        let waker = Waker::from(Arc::new(Ready { number, ready: Arc::clone(&self.processes.ready) }));
+        let waker = Waker::from(Arc::new(TaskWaker { number, ready: Arc::clone(&self.processes.ready) }));
         if micros == 0 {
             waker.wake_by_ref();
         } else {
@@ -90,17 +91,17 @@ impl<R: Send + 'static> Executor for Process<R> {
     }
 
     fn spawn_blocking(&self, work: Job) {
-        let delay = locked(&self.processes.state).delay(self.number, WaitsFor::Disk);
+        let delay = self.processes.state.lock().delay(self.number, Resource::Disk);
         self.spawn_after(u64::try_from(delay.as_micros()).unwrap_or(u64::MAX), work);
     }
 
-    fn spawn_thread(&self, name: &'static str, body: Box<dyn NodeThread>, _: &Fatal) -> io::Result<Job> {
+    fn spawn_thread(&self, name: &'static str, body: Box<dyn NodeThread>, _: &FatalHook) -> io::Result<Job> {
         let waits_for = match name {
-            "log-writer" | "checkpointer" | "log-reader" => WaitsFor::Disk,
-            _ => WaitsFor::Processor,
+            "log-writer" | "checkpointer" | "log-reader" => Resource::Disk,
+            _ => Resource::Processor,
         };
         let end = Arc::<Mutex<End>>::default();
-        let mut state = locked(&self.processes.state);
+        let mut state = self.processes.state.lock();
         let number = state.number();
         let due = state.now;
         let end_here = Arc::clone(&end);
@@ -112,20 +113,20 @@ impl<R: Send + 'static> Executor for Process<R> {
         }
 
         Ok(Box::pin(std::future::poll_fn(move |context| {
-            let mut end = locked(&end);
+            let mut end = end.lock();
             end.waker = Some(context.waker().clone());
             if end.is_over { Poll::Ready(()) } else { Poll::Pending }
         })))
     }
 
     fn sleep(&self, time: Duration) -> Job {
-        let mut state = locked(&self.processes.state);
+        let mut state = self.processes.state.lock();
         let timer = (state.now.saturating_add(time), state.number());
         Box::pin(Sleep { processes: Arc::clone(&self.processes), timer })
     }
 
     fn defers_work(&self) -> bool {
-        let state = locked(&self.processes.state);
+        let state = self.processes.state.lock();
         // What a killed process still has to do is dropped with the deferred task.
         state.in_task || !state.processes.contains_key(&self.number)
     }
@@ -133,7 +134,7 @@ impl<R: Send + 'static> Executor for Process<R> {
 
 impl<R: Send + 'static> Clock for Process<R> {
     fn now(&self) -> Duration {
-        locked(&self.processes.state).now
+        self.processes.state.lock().now
     }
 
     fn wall(&self) -> TimestampMs {
@@ -151,7 +152,7 @@ impl<R: Send + 'static> Future for Sleep<R> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let mut state = locked(&self.processes.state);
+        let mut state = self.processes.state.lock();
         if self.timer.0 <= state.now {
             return Poll::Ready(());
         }
@@ -162,7 +163,7 @@ impl<R: Send + 'static> Future for Sleep<R> {
 
 impl<R> Drop for Sleep<R> {
     fn drop(&mut self) {
-        let timer = locked(&self.processes.state).timers.remove(&self.timer);
+        let timer = self.processes.state.lock().timers.remove(&self.timer);
         drop(timer);
     }
 }

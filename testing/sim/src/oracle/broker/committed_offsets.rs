@@ -1,8 +1,8 @@
 //! **Committed offsets**: an acknowledged commit is never lost or undone, and a refused one is never seen.
 //!
-//! The offset of a group for a partition is a [`Register`]. It outlives its channel: if that is created again, the
-//! group has the first offset of the new log, with the metadata of its last commit. The checker gets each commit and
-//! each read where a node serves it.
+//! The offset of a consumer group for a partition is a [`Register`]. It outlives its channel: if that is
+//! created again, the group has the first offset of the new log, with the metadata of its last commit. The
+//! checker gets each commit and each read where a node serves it.
 
 use std::collections::BTreeMap;
 

@@ -17,7 +17,7 @@ const PROPERTY: &str = "an append with an idempotency key is stored once";
 
 /// A request with two records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Posted {
+pub(crate) struct PostedRequest {
     pub(crate) generation: Generation,
     pub(crate) key: u64,
     /// The hashes of the batches with only its first record, only its second one, and both.
@@ -28,15 +28,15 @@ pub(crate) struct Posted {
 #[derive(Debug, Default)]
 pub(crate) struct Idempotency {
     /// The request of each batch, and the numbers of its records there.
-    batches: BTreeMap<u64, (Posted, Range<u64>)>,
+    batches: BTreeMap<u64, (PostedRequest, Range<u64>)>,
     /// For each key, the first request that has stored something.
-    winners: BTreeMap<u64, Posted>,
+    winners: BTreeMap<u64, PostedRequest>,
     /// By key and number of the record.
     places: BTreeMap<(u64, u64), (LogId, Offset)>,
 }
 
 impl Idempotency {
-    pub(crate) fn sent(&mut self, posted: Posted) {
+    pub(crate) fn sent(&mut self, posted: PostedRequest) {
         self.batches
             .extend(posted.contents.into_iter().zip([0..1, 1..2, 0..2].map(|records| (posted, records))));
     }
@@ -78,8 +78,13 @@ impl Idempotency {
     ///
     /// # Errors
     /// The records of the request are not at these places.
-    pub(crate) fn answered(&self, posted: Posted, answer: &AppendedRecords, now: Micros) -> Result<()> {
-        let Posted { generation, key, .. } = posted;
+    pub(crate) fn answered(
+        &self,
+        posted: PostedRequest,
+        answer: &AppendedRecords,
+        now: Micros,
+    ) -> Result<()> {
+        let PostedRequest { generation, key, .. } = posted;
         let stored = [0, 1].map(|number| self.places.get(&(key, number)).copied());
         let named =
             answer.places.iter().map(|&(partition, offset)| Some((LogId { generation, partition }, offset)));

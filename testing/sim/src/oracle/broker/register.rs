@@ -10,7 +10,7 @@ use crate::schedule::Micros;
 
 /// How a write has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum WriteOutcome {
     Acknowledged,
     /// With an error that says that it has no effect.
     Refused,
@@ -22,7 +22,7 @@ pub(crate) enum Ending {
 struct Write<V> {
     value: V,
     began: Micros,
-    ended: Option<(Micros, Ending)>,
+    ended: Option<(Micros, WriteOutcome)>,
 }
 
 /// The writes of a value, by the number of their request.
@@ -40,7 +40,7 @@ impl<V> Register<V> {
         self.0.insert(number, Write { value, began: now, ended: None });
     }
 
-    pub(crate) fn ends(&mut self, number: u64, ending: Ending, now: Micros) {
+    pub(crate) fn ends(&mut self, number: u64, ending: WriteOutcome, now: Micros) {
         if let Some(write) = self.0.get_mut(&number) {
             write.ended = Some((now, ending));
         }
@@ -50,10 +50,10 @@ impl<V> Register<V> {
     /// state before the first write.
     pub(crate) fn possible(&self, since: Micros) -> Vec<Option<&V>> {
         let is_seen =
-            |write: &&Write<V>| matches!(write.ended, Some((at, Ending::Acknowledged)) if at < since);
+            |write: &&Write<V>| matches!(write.ended, Some((at, WriteOutcome::Acknowledged)) if at < since);
         let newest = self.0.values().filter(is_seen).map(|write| write.began).max();
         let is_possible = |write: &&Write<V>| {
-            write.ended.is_none_or(|(at, ending)| ending != Ending::Refused && Some(at) >= newest)
+            write.ended.is_none_or(|(at, ending)| ending != WriteOutcome::Refused && Some(at) >= newest)
         };
         let written = self.0.values().filter(is_possible).map(|write| Some(&write.value));
         newest.is_none().then_some(None).into_iter().chain(written).collect()
@@ -68,10 +68,10 @@ mod tests {
     fn a_value_is_outdated_once_a_later_write_is_acknowledged() {
         let mut register = Register::default();
         let writes = [
-            ("lost", 1, 2, Ending::Unknown),
-            ("slow", 3, 6, Ending::Unknown),
-            ("good", 4, 5, Ending::Acknowledged),
-            ("refused", 7, 8, Ending::Refused),
+            ("lost", 1, 2, WriteOutcome::Unknown),
+            ("slow", 3, 6, WriteOutcome::Unknown),
+            ("good", 4, 5, WriteOutcome::Acknowledged),
+            ("refused", 7, 8, WriteOutcome::Refused),
         ];
 
         for (value, began, ended, ending) in writes {

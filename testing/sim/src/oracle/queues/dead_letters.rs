@@ -5,12 +5,12 @@
 //! Not here: the contents of letters ([`super::letters`]).
 
 use tidelog_messages::protocol::{DeadLetterAction, DeadLetterInfo, Settled};
-use tidelog_state::queues::{DeadLetter, Failure, Letter, RecordState, Unfinished};
+use tidelog_state::queues::{DeadLetter, Failure, Letter, RecordState, UnfinishedRecord};
 use tidelog_wire::ids::{Generation, LogId, Offset, TimestampMs};
 
 use super::ledger::{Entry, Ledger, RecordHistory};
-use super::{LETTERS, NEVER_AGAIN, NONE_LOST, Others, Queues};
-use crate::coverage::Seen;
+use super::{LETTERS, NEVER_AGAIN, NONE_LOST, OtherOracles, Queues};
+use crate::coverage::CoverageEvent;
 use crate::oracle::{Result, Violation, holds};
 use crate::settings::Letters;
 
@@ -32,7 +32,7 @@ impl Ledger {
         &mut self,
         offset: Offset,
         letter: Option<DeadLetter>,
-        after: Option<Unfinished>,
+        after: Option<UnfinishedRecord>,
         entry: &mut Entry<'_>,
     ) -> Result<()> {
         let record = self.unfinished.remove(&offset);
@@ -46,16 +46,17 @@ impl Ledger {
 
         entry.holds(NEVER_AGAIN, is_dead, offset, seen)?;
         let history = self.histories.entry(offset).or_default();
-        if let Some(locked @ Unfinished { state: RecordState::Locked(_), failures, .. }) = record {
+        if let Some(locked @ UnfinishedRecord { state: RecordState::Locked(_), failures, .. }) = record {
             let mut dies = |failure| {
-                let dead = Unfinished { state: RecordState::Dead(failure), failures: failures + 1, ..locked };
+                let dead =
+                    UnfinishedRecord { state: RecordState::Dead(failure), failures: failures + 1, ..locked };
                 history.ends_lock(offset, locked, Some(dead), &mut self.counts, entry)
             };
             dies(Failure::Rejected).or_else(|_| dies(Failure::Released))?;
         }
 
         self.given_up += u64::from(record.is_some());
-        entry.seen.add(Seen::RecordGivenUp, u64::from(record.is_some()));
+        entry.seen.add(CoverageEvent::RecordGivenUp, u64::from(record.is_some()));
         let copy =
             record.map_or(stored.and_then(|dead| dead.letter.filter(|_| dead.has_copy)), |dead| dead.copy);
         let Some(letter) = letter else {
@@ -86,7 +87,7 @@ impl Ledger {
         offset: Offset,
         copy: Option<Letter>,
         awaited_letter: bool,
-        after: Option<Unfinished>,
+        after: Option<UnfinishedRecord>,
         entry: &mut Entry<'_>,
     ) -> Result<()> {
         // The queue gives up its batch, which the target may have.
@@ -108,7 +109,7 @@ impl Ledger {
             let ends_with_record = entry.group.letters == Letters::None || has_letter && copy.is_none();
             let is_removed = is_lost && (is_asked || ends_with_record);
             self.counts.discarded.add(history.is_discard_asked, is_removed);
-            entry.seen.add(Seen::LetterDiscarded, u64::from(history.is_discard_asked));
+            entry.seen.add(CoverageEvent::LetterDiscarded, u64::from(history.is_discard_asked));
             return entry.holds(NONE_LOST, history.is_discard_asked || is_removed, offset, || {
                 format!("its dead letter is forgotten, with the copy {copy:?}")
             });
@@ -117,14 +118,20 @@ impl Ledger {
         entry.holds(NEVER_AGAIN, is_asked, offset, || "no operator has retried it".to_owned())?;
         let has_copy = after.copy.map_or(!survives, |copy| history.letters.contains_key(&copy));
         entry.holds(NONE_LOST, has_copy, offset, || format!("its copy {copy:?} becomes {:?}", after.copy))?;
-        history.retries_asked = history.retries_asked - 1;
+        history.retries_asked -= 1;
         history.resumes_ms = None;
 
         let state = RecordState::Waiting(TimestampMs::ZERO);
-        let new =
-            Unfinished { state, deliveries: 0, failures: 0, is_suspect: false, batch_max: None, ..after };
+        let new = UnfinishedRecord {
+            state,
+            deliveries: 0,
+            failures: 0,
+            is_suspect: false,
+            batch_max: None,
+            ..after
+        };
         self.unfinished.insert(offset, new);
-        entry.seen.note(Seen::LetterRetried);
+        entry.seen.note(CoverageEvent::LetterRetried);
         Ok(())
     }
 }
@@ -184,7 +191,7 @@ impl Queues {
     ///
     /// # Errors
     /// One of its queues has a job or a dead letter, or it has the letter of another queue.
-    pub(crate) fn check_unused(&self, generation: Generation, others: Others<'_>) -> Result<()> {
+    pub(crate) fn check_unused(&self, generation: Generation, others: OtherOracles<'_>) -> Result<()> {
         let mut live = self.logs.keys().filter(|log| !self.deleted.contains(&log.generation));
         let needs = |log: &&LogId| {
             let ledgers = self.ledgers.get(log).into_iter().flat_map(|all| all.values());

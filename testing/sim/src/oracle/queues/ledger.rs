@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_state::queues::{
-    DeadLetter, Due, Failure, Letter, Opening, QueueChange, RecordState, Unfinished,
+    DeadLetter, DueRecord, Failure, Letter, QueueChange, QueueOpening, RecordState, UnfinishedRecord,
 };
 use tidelog_wire::ids::{Generation, Offset, RaftIndex, TimestampMs};
 use tidelog_wire::lengths::wide;
@@ -17,7 +17,7 @@ use super::letters::Death;
 use super::locks::{ClusterTimes, Effect, Holders, Lock};
 use super::records::{Log, due};
 use super::{BOUNDS, COUNTS, Moment, NEVER_AGAIN, NONE_LOST, ONE_HOLDER, SAME_BYTES};
-use crate::coverage::{Coverage, Seen};
+use crate::coverage::{Coverage, CoverageEvent};
 use crate::node::LIMITS;
 use crate::oracle::{Result, Violation, holds};
 use crate::settings::ShareGroup;
@@ -31,9 +31,9 @@ pub(super) struct Ledger {
     /// Its last entry.
     pub(super) revision: RaftIndex,
     next: Offset,
-    pub(super) unfinished: BTreeMap<Offset, Unfinished>,
+    pub(super) unfinished: BTreeMap<Offset, UnfinishedRecord>,
     /// The delayed records that it has passed and not taken.
-    delayed: BTreeSet<Due>,
+    delayed: BTreeSet<DueRecord>,
     /// The records that it has reached, and that do not pass its filter.
     pub(super) skipped: BTreeSet<Offset>,
     /// All records that it has taken.
@@ -110,7 +110,7 @@ fn is_visible(entry: &Entry<'_>, offset: Offset) -> bool {
 
 impl Ledger {
     /// The queue is opened, unless it exists.
-    pub(super) fn opens(&mut self, opening: &Opening, entry: &Entry<'_>) -> Result<()> {
+    pub(super) fn opens(&mut self, opening: &QueueOpening, entry: &Entry<'_>) -> Result<()> {
         if self.revision != RaftIndex::ZERO {
             return Ok(());
         }
@@ -160,8 +160,8 @@ impl Ledger {
         let locks = self.unfinished.values().filter(|record| matches!(record.state, RecordState::Locked(_)));
         let locks = locks.count();
         entry.holds(BOUNDS, locks <= entry.group.locks_max, self.next, || format!("{locks} locks"))?;
-        entry.seen.add(Seen::LocksAtLimit, u64::from(locks == entry.group.locks_max));
-        entry.seen.add(Seen::LaterLog, u64::from(self.revision == RaftIndex::ZERO));
+        entry.seen.add(CoverageEvent::LocksAtLimit, u64::from(locks == entry.group.locks_max));
+        entry.seen.add(CoverageEvent::LaterLog, u64::from(self.revision == RaftIndex::ZERO));
 
         let before = std::mem::replace(&mut self.revision, entry.at.index);
         entry.holds(
@@ -193,7 +193,7 @@ impl Ledger {
             if entry.group.skips(record) {
                 self.counts.filtered.add(is_visible(entry, offset), may_skip(entry.group, entry.log, offset));
                 self.skipped.insert(offset);
-                entry.seen.note(Seen::RecordFiltered);
+                entry.seen.note(CoverageEvent::RecordFiltered);
                 continue;
             }
 
@@ -205,9 +205,9 @@ impl Ledger {
 
             if time.is_none() {
                 entry.seen.note(if entry.log.may_lack(offset) {
-                    Seen::RecordRemoved
+                    CoverageEvent::RecordRemoved
                 } else {
-                    Seen::AbortedSkipped
+                    CoverageEvent::AbortedSkipped
                 });
             }
         }
@@ -225,7 +225,7 @@ impl Ledger {
     fn changes_record(
         &mut self,
         offset: Offset,
-        after: Option<Unfinished>,
+        after: Option<UnfinishedRecord>,
         entry: &mut Entry<'_>,
     ) -> Result<bool> {
         let before = match after {
@@ -251,21 +251,24 @@ impl Ledger {
         entry.holds(NONE_LOST, after.is_none_or(|after| after.copy == copy), offset, seen)?;
         match (before, after) {
             _ if before.is_some() && before == after => {}
-            (Some(locked @ Unfinished { state: RecordState::Locked(_), .. }), _) => {
+            (Some(locked @ UnfinishedRecord { state: RecordState::Locked(_), .. }), _) => {
                 history.ends_lock(offset, locked, after, &mut self.counts, entry)?;
             }
-            (Some(Unfinished { state: RecordState::Dead(_), .. }), _) => {
+            (Some(UnfinishedRecord { state: RecordState::Dead(_), .. }), _) => {
                 entry.holds(NONE_LOST, false, offset, || format!("no dead letter, and {}", seen()))?;
             }
             (_, None) => {
                 let is_lost = entry.log.may_lack(offset) && !history.survives_in(copy, entry);
                 entry.holds(NONE_LOST, is_lost, offset, seen)?;
-                entry.seen.note(Seen::RecordRemoved);
+                entry.seen.note(CoverageEvent::RecordRemoved);
             }
             (_, Some(after)) => {
                 let is_right = after.failures == failures && !matches!(after.state, RecordState::Dead(_));
                 entry.holds(COUNTS, is_right, offset, seen)?;
-                entry.seen.add(Seen::KeyWaited, u64::from(entry.group.orders_by_key && new_holder.is_none()));
+                entry.seen.add(
+                    CoverageEvent::KeyWaited,
+                    u64::from(entry.group.orders_by_key && new_holder.is_none()),
+                );
             }
         }
 
@@ -284,8 +287,10 @@ impl Ledger {
         let is_skipped = record.is_some_and(|record| entry.group.skips(record));
         entry.holds("a worker gets only records that pass its filter", !is_skipped, offset, &seen)?;
         let was_delayed = record.and_then(due).is_some_and(|time| self.delayed.remove(&(time, offset)));
-        entry.seen.add(Seen::DelayedTaken, u64::from(was_delayed));
-        entry.seen.add(Seen::DelayedSearched, u64::from(was_delayed && delayed > LIMITS.delayed_cached));
+        entry.seen.add(CoverageEvent::DelayedTaken, u64::from(was_delayed));
+        entry
+            .seen
+            .add(CoverageEvent::DelayedSearched, u64::from(was_delayed && delayed > LIMITS.delayed_cached));
         let is_first = !self.histories.contains_key(&offset) && (was_delayed || offset >= self.next);
         entry.holds(NEVER_AGAIN, is_first, offset, || format!("it was finished, and {}", seen()))
     }
@@ -306,8 +311,8 @@ impl RecordHistory {
     pub(super) fn ends_lock(
         &mut self,
         offset: Offset,
-        Unfinished { deliveries, failures, is_suspect, copy, .. }: Unfinished,
-        after: Option<Unfinished>,
+        UnfinishedRecord { deliveries, failures, is_suspect, copy, .. }: UnfinishedRecord,
+        after: Option<UnfinishedRecord>,
         counts: &mut Counts,
         entry: &mut Entry<'_>,
     ) -> Result<()> {
@@ -361,10 +366,10 @@ impl RecordHistory {
             let denial = entry.denial;
             let channels = BTreeSet::new();
             self.deaths.push(Death { deliveries, report, denial, channels, repetitions: 0 });
-            entry.seen.add(Seen::LettersDenied, u64::from(denial.is_some()));
+            entry.seen.add(CoverageEvent::LettersDenied, u64::from(denial.is_some()));
         }
 
-        entry.seen.add(Seen::AcceptedAtNewLeader, u64::from(is_accepted && term != lock.term));
+        entry.seen.add(CoverageEvent::AcceptedAtNewLeader, u64::from(is_accepted && term != lock.term));
         let resumes = reasons.iter().map(|(effect, _)| match *effect {
             Effect::Fails { from_ms, pause_ms: pause_ms @ 1.. } => {
                 Some(from_ms + entry.times.lowest(from_ms) + pause_ms)
@@ -383,7 +388,7 @@ impl RecordHistory {
         entry.holds(NOT_EARLY, time.max(resumes_ms.map(TimestampMs)) <= Some(latest), offset, || {
             format!("it is due at {time:?}, its back-off ends at {resumes_ms:?}, and it is at most {latest}")
         })?;
-        entry.seen.add(Seen::BackedOff, u64::from(resumes_ms.is_some()));
+        entry.seen.add(CoverageEvent::BackedOff, u64::from(resumes_ms.is_some()));
         entry.holds(
             "a queue of committed records delivers no other",
             is_visible(entry, offset),

@@ -17,8 +17,8 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::records::Record;
 
 use super::records::{Log, header};
-use super::{LETTERS, Others, Queues};
-use crate::coverage::Seen;
+use super::{LETTERS, OtherOracles, Queues};
+use crate::coverage::CoverageEvent;
 use crate::oracle::compaction::records;
 use crate::oracle::{Result, Violation, holds};
 use crate::settings::{DEAD_LETTERS, Letters};
@@ -83,7 +83,7 @@ impl Queues {
         &mut self,
         (target, base): Letter,
         batch: &Bytes,
-        others: Others<'_>,
+        others: OtherOracles<'_>,
     ) -> Result<()> {
         let letters = records(batch);
         for letter in &letters {
@@ -91,8 +91,8 @@ impl Queues {
             noted
                 .unwrap_or(Err((LETTERS, "it names no record of a queue")))
                 .map_err(|(property, problem)| Violation::of(property, format!("{problem}: {letter:?}")))?;
-            self.seen.note(Seen::LetterWritten);
-            self.seen.add(Seen::ReportWritten, u64::from(report(letter).is_some()));
+            self.seen.note(CoverageEvent::LetterWritten);
+            self.seen.add(CoverageEvent::ReportWritten, u64::from(report(letter).is_some()));
         }
         holds(LETTERS, !letters.is_empty(), || "a batch of letters has no readable record".to_owned())
     }
@@ -102,7 +102,7 @@ impl Queues {
         &mut self,
         place: Letter,
         letter: &Record,
-        Others { transactions, compaction }: Others<'_>,
+        OtherOracles { transactions, compaction }: OtherOracles<'_>,
     ) -> Option<Result<(), (&'static str, &'static str)>> {
         let text = |key| notice(letter, key);
         let source = (text("topic")?.to_owned(), text("topic.id")?.to_owned());

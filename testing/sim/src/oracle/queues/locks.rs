@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_messages::protocol::{AcknowledgeType, FailureReport};
-use tidelog_state::queues::{Holder, Unfinished};
+use tidelog_state::queues::{Holder, UnfinishedRecord};
 use tidelog_wire::ids::{LogId, NodeId, Offset, Term};
 
 use super::Moment;
-use crate::coverage::Seen;
+use crate::coverage::CoverageEvent;
 use crate::settings::ShareGroup;
 
 /// One committed delivery of a record.
@@ -23,7 +23,7 @@ pub(super) struct Lock {
     /// The term of its entry.
     pub(super) term: Term,
     /// The record under this lock.
-    pub(super) record: Unfinished,
+    pub(super) record: UnfinishedRecord,
     /// The begin of its take, or of its last confirmed renewal. `None` until a node has responded with the record.
     pub(super) since_ms: Option<i64>,
 }
@@ -101,23 +101,23 @@ impl Holders {
         group: &ShareGroup,
         backoff_ms: i64,
         Moment { term, now_ms, .. }: Moment,
-    ) -> Vec<(Effect, Seen)> {
+    ) -> Vec<(Effect, CoverageEvent)> {
         let fails = |from_ms| Effect::Fails { from_ms, pause_ms: backoff_ms };
         let said = self.said.get(&(lock.holder, log, offset)).into_iter().flatten();
         let said = said.filter_map(|&(kind, from_ms)| match kind {
-            AcknowledgeType::Accept => Some((Effect::Accepts, Seen::RecordAccepted)),
-            AcknowledgeType::Reject => Some((Effect::Rejects, Seen::RecordRejected)),
+            AcknowledgeType::Accept => Some((Effect::Accepts, CoverageEvent::RecordAccepted)),
+            AcknowledgeType::Reject => Some((Effect::Rejects, CoverageEvent::RecordRejected)),
             AcknowledgeType::Release { delay_ms } => {
                 let pause_ms = delay_ms.map_or(backoff_ms, i64::from);
-                Some((Effect::Fails { from_ms, pause_ms }, Seen::RecordReleased))
+                Some((Effect::Fails { from_ms, pause_ms }, CoverageEvent::RecordReleased))
             }
-            AcknowledgeType::Return => Some((Effect::Returns, Seen::RecordReturned)),
+            AcknowledgeType::Return => Some((Effect::Returns, CoverageEvent::RecordReturned)),
             AcknowledgeType::Renew => None,
         });
 
         let Some(since_ms) = lock.since_ms else {
             // No worker has the record. A session may still acknowledge an earlier delivery of it.
-            return [(Effect::Returns, Seen::DeliveryLost), (fails(0), Seen::DeliveryLost)]
+            return [(Effect::Returns, CoverageEvent::DeliveryLost), (fails(0), CoverageEvent::DeliveryLost)]
                 .into_iter()
                 .chain(said)
                 .collect();
@@ -128,10 +128,11 @@ impl Holders {
         // With an order per key, the worker may still run, so only its time ends the lock.
         let is_lost = matches!(lock.holder, Holder::Session(_)) && !group.orders_by_key;
         let others = [
-            self.closing.contains(&lock.holder).then_some((Effect::Returns, Seen::SessionClosed)),
-            has_ended.then(|| (fails(since_ms), Seen::SessionEnded)),
-            (now_ms >= end_ms).then(|| (fails(end_ms), Seen::LockExpired)),
-            (is_lost && (has_ended || term != lock.term)).then_some((Effect::Returns, Seen::SessionLost)),
+            self.closing.contains(&lock.holder).then_some((Effect::Returns, CoverageEvent::SessionClosed)),
+            has_ended.then(|| (fails(since_ms), CoverageEvent::SessionEnded)),
+            (now_ms >= end_ms).then(|| (fails(end_ms), CoverageEvent::LockExpired)),
+            (is_lost && (has_ended || term != lock.term))
+                .then_some((Effect::Returns, CoverageEvent::SessionLost)),
         ];
         said.chain(others.into_iter().flatten()).collect()
     }

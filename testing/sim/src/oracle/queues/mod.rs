@@ -35,12 +35,12 @@ use tidelog_wire::records::{Record, TransactionEnd};
 use self::ledger::{Entry, Ledger};
 use self::letters::Rights;
 use self::locks::{ClusterTimes, Holders};
-use self::records::{Log, Written};
+use self::records::{Log, WrittenRecords};
 use super::compaction::Compaction;
 use super::transactions::Transactions;
 use super::{Result, Violation, holds};
 use crate::clients::protocol::channel_name;
-use crate::coverage::{Coverage, Seen};
+use crate::coverage::{Coverage, CoverageEvent};
 use crate::settings::ShareGroup;
 
 const NEVER_AGAIN: &str = "a finished record is never delivered again";
@@ -64,7 +64,7 @@ pub(crate) struct Moment {
 
 /// What the other checkers know of the logs.
 #[derive(Clone, Copy)]
-pub(crate) struct Others<'a> {
+pub(crate) struct OtherOracles<'a> {
     pub(crate) transactions: &'a Transactions,
     pub(crate) compaction: &'a Compaction,
 }
@@ -93,7 +93,7 @@ pub(crate) struct Queues {
     closed: BTreeSet<Generation>,
     /// By the name of the group.
     rights: BTreeMap<String, Rights>,
-    logs: BTreeMap<LogId, Written>,
+    logs: BTreeMap<LogId, WrittenRecords>,
     /// By log, and by the name of the group.
     ledgers: BTreeMap<LogId, BTreeMap<String, Ledger>>,
     pub(crate) holders: Holders,
@@ -178,7 +178,12 @@ impl Queues {
     ///
     /// # Errors
     /// A change has no reason.
-    pub(crate) fn applied(&mut self, command: &QueueCommand, at: Moment, others: Others<'_>) -> Result<()> {
+    pub(crate) fn applied(
+        &mut self,
+        command: &QueueCommand,
+        at: Moment,
+        others: OtherOracles<'_>,
+    ) -> Result<()> {
         match command {
             QueueCommand::Open { queue, starts, .. } => starts.iter().try_for_each(|(log, opening)| {
                 self.with_ledger(QueueKey { log: *log, queue: *queue }, at, others, |ledger, entry| {
@@ -204,7 +209,7 @@ impl Queues {
     pub(crate) fn check_sizes(&mut self, max: usize) -> Result<()> {
         let sizes = self.ledgers.values().flat_map(BTreeMap::values).map(|ledger| ledger.unfinished.len());
         let most = sizes.max().unwrap_or(0);
-        self.seen.add(Seen::QueueFull, u64::from(most == max));
+        self.seen.add(CoverageEvent::QueueFull, u64::from(most == max));
         holds(BOUNDS, most <= max, || format!("{most} unfinished records, at most {max}"))
     }
 
@@ -212,7 +217,7 @@ impl Queues {
         &mut self,
         key: QueueKey,
         at: Moment,
-        Others { transactions, compaction }: Others<'_>,
+        OtherOracles { transactions, compaction }: OtherOracles<'_>,
         act: impl FnOnce(&mut Ledger, &mut Entry<'_>) -> Result<()>,
     ) -> Result<()> {
         let group = self.owners.get(&key.queue).and_then(|name| self.groups.get(name));
@@ -256,7 +261,7 @@ impl Queues {
     fn firsts(
         &self,
         id: LogId,
-        Others { transactions, compaction }: Others<'_>,
+        OtherOracles { transactions, compaction }: OtherOracles<'_>,
     ) -> Vec<(&str, Option<Offset>)> {
         let Some(((name, _), written)) = self.channels.get(&id.generation).zip(self.logs.get(&id)) else {
             return Vec::new();
@@ -273,13 +278,17 @@ impl Queues {
 
     /// All queues of the log have finished the records below this offset, and one has taken each that another has skipped.
     /// `None` if it has no queue.
-    pub(crate) fn first_unfinished(&self, log: LogId, others: Others<'_>) -> Option<Offset> {
+    pub(crate) fn first_unfinished(&self, log: LogId, others: OtherOracles<'_>) -> Option<Offset> {
         let firsts = self.firsts(log, others).into_iter().map(|(_, first)| first.unwrap_or(Offset(u64::MAX)));
         firsts.chain(self.first_unclaimed(log, others)).min()
     }
 
     /// The first record in the log that a filter has skipped, and that no queue has taken.
-    fn first_unclaimed(&self, id: LogId, Others { transactions, compaction }: Others<'_>) -> Option<Offset> {
+    fn first_unclaimed(
+        &self,
+        id: LogId,
+        OtherOracles { transactions, compaction }: OtherOracles<'_>,
+    ) -> Option<Offset> {
         let log = Log { id, written: self.logs.get(&id)?, transactions, compaction };
         let all = self.ledgers.get(&id)?;
         let is_unclaimed = |offset: &Offset| {
@@ -301,7 +310,7 @@ impl Queues {
     }
 
     /// At the end of a run: a record that a group has not finished, or has not counted as removed.
-    pub(crate) fn unfinished(&self, others: Others<'_>) -> Option<Violation> {
+    pub(crate) fn unfinished(&self, others: OtherOracles<'_>) -> Option<Violation> {
         self.logs.keys().filter(|log| !self.closed.contains(&log.generation)).find_map(|log| {
             let mut ledgers = self.ledgers.get(log).into_iter().flatten();
             if let Some((group, ledger)) = ledgers.find(|(_, ledger)| !ledger.counts.has_unseen()) {

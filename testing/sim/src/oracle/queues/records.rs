@@ -12,12 +12,12 @@ use crate::oracle::transactions::Transactions;
 
 /// The records of one log.
 #[derive(Debug, Default)]
-pub(crate) struct Written {
+pub(crate) struct WrittenRecords {
     all: BTreeMap<Offset, Record>,
     pub(super) start: Offset,
 }
 
-impl Written {
+impl WrittenRecords {
     pub(super) fn appended(&mut self, base: Offset, batch: &Bytes) {
         for record in records(batch) {
             let offset = base.plus(record.offset.get());
@@ -34,7 +34,7 @@ impl Written {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Log<'a> {
     pub(super) id: LogId,
-    pub(super) written: &'a Written,
+    pub(super) written: &'a WrittenRecords,
     pub(super) transactions: &'a Transactions,
     pub(super) compaction: &'a Compaction,
 }

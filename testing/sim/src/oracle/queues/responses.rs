@@ -14,9 +14,9 @@ use tidelog_wire::records::{DELIVER_AT, Record};
 
 use super::locks::Lock;
 use super::records::Log;
-use super::{BOUNDS, COUNTS, NEVER_AGAIN, ONE_HOLDER, Others, Queues, SAME_BYTES, Take};
-use crate::clients::protocol::{Delivery, Handed};
-use crate::coverage::Seen;
+use super::{BOUNDS, COUNTS, NEVER_AGAIN, ONE_HOLDER, OtherOracles, Queues, SAME_BYTES, Take};
+use crate::clients::protocol::{Delivery, LockedRecords};
+use crate::coverage::CoverageEvent;
 use crate::oracle::compaction::records;
 use crate::oracle::{Result, Violation, holds};
 
@@ -31,10 +31,10 @@ impl Queues {
         &mut self,
         take: Take<'_>,
         delivery: &Delivery,
-        others: Others<'_>,
+        others: OtherOracles<'_>,
     ) -> Result<()> {
         let Take { group, records_max, .. } = take;
-        let count = delivery.logs.iter().flat_map(Handed::offsets).count();
+        let count = delivery.logs.iter().flat_map(LockedRecords::offsets).count();
         let is_allowed = u32::try_from(count).is_ok_and(|count| count <= records_max);
         holds(BOUNDS, is_allowed, || format!("group {group}: {count} records for a take of {records_max}"))?;
 
@@ -43,7 +43,11 @@ impl Queues {
             let mut locks = Vec::new();
             for (offset, deliveries) in handed.offsets() {
                 locks.push(self.hands_out(take, handed.log, offset, deliveries, delivery.token)?);
-                self.seen.note(if deliveries == 1 { Seen::Delivered } else { Seen::Redelivered });
+                self.seen.note(if deliveries == 1 {
+                    CoverageEvent::Delivered
+                } else {
+                    CoverageEvent::Redelivered
+                });
             }
             self.check_bytes(handed, &locks, others)?;
             taken.extend(locks.iter().map(|lock| lock.record));
@@ -56,8 +60,9 @@ impl Queues {
             let is_right = limits.into_iter().flatten().all(|max| count <= max)
                 && (record.failures == 0 || taken.iter().all(|other| other.failures > 0))
                 && jobs_max.is_none_or(|max| delivery.jobs_max.is_some_and(|told| told <= max));
-            self.seen.add(Seen::SuspectDelivered, u64::from(record.is_suspect));
-            self.seen.add(Seen::LastAttempt, u64::from(record.failures + 1 >= settings.failures_max));
+            self.seen.add(CoverageEvent::SuspectDelivered, u64::from(record.is_suspect));
+            self.seen
+                .add(CoverageEvent::LastAttempt, u64::from(record.failures + 1 >= settings.failures_max));
             holds(FAILS_ALONE, is_right, || {
                 format!(
                     "group {group}: {record:?} is among {taken:?}, for {:?} jobs at once",
@@ -98,9 +103,9 @@ impl Queues {
 
     fn check_bytes(
         &mut self,
-        handed: &Handed,
+        handed: &LockedRecords,
         locks: &[Lock],
-        Others { transactions, compaction }: Others<'_>,
+        OtherOracles { transactions, compaction }: OtherOracles<'_>,
     ) -> Result<()> {
         let id = handed.log;
         let log = Log { id, written: self.logs.entry(id).or_default(), transactions, compaction };
@@ -108,7 +113,7 @@ impl Queues {
         let expected: Vec<_> = handed.offsets().filter_map(|(offset, _)| log.record(offset)).collect();
         let is_same = |((found, expected), lock): ((&Record, &&Record), &Lock)| {
             let may_be_copy = lock.record.copy.is_some() && log.may_lack(expected.offset);
-            self.seen.add(Seen::CopyDelivered, u64::from(may_be_copy));
+            self.seen.add(CoverageEvent::CopyDelivered, u64::from(may_be_copy));
             found == *expected || may_be_copy && *found == without_delivery_time(expected)
         };
         let is_right = [found.len(), expected.len()] == [locks.len(); 2]
@@ -151,7 +156,7 @@ impl Queues {
                 AcknowledgeType::Renew => {
                     if let Some(lock) = history.locks.last_mut().filter(|_| is_holder) {
                         lock.since_ms = lock.since_ms.map(|since_ms| since_ms.max(began_ms));
-                        self.seen.note(Seen::LockRenewed);
+                        self.seen.note(CoverageEvent::LockRenewed);
                     }
                     true
                 }
@@ -169,7 +174,7 @@ impl Queues {
     /// # Errors
     /// It still has it.
     pub(crate) fn refused(&mut self, group: &str, log: LogId, holder: Holder, offset: Offset) -> Result<()> {
-        self.seen.note(Seen::LockLost);
+        self.seen.note(CoverageEvent::LockLost);
         let record = self.ledger(group, log).and_then(|ledger| ledger.unfinished.get(&offset));
         holds(ONE_HOLDER, record.is_none_or(|record| record.state != RecordState::Locked(holder)), || {
             format!("group {group}, log {log}, offset {offset}: {holder:?} is refused, but has the lock")

@@ -1,15 +1,15 @@
 //! Shows the violations that no seeded defect causes.
 
-use tidelog_messages::protocol::{AcknowledgeType, Acquired, DeadLetterAction, Settled};
+use tidelog_messages::protocol::{AcknowledgeType, AcquiredRange, DeadLetterAction, Settled};
 use tidelog_state::queues::{
-    DeadLetter, Failure, Holder, Opening, Progress, QueueChange, RecordState, Unfinished,
+    DeadLetter, Failure, Holder, Progress, QueueChange, QueueOpening, RecordState, UnfinishedRecord,
 };
 use tidelog_wire::batch::{Batch, Codec};
 use tidelog_wire::ids::{LeaderEpoch, Partition};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT};
 
 use super::*;
-use crate::clients::protocol::{Delivery, Handed};
+use crate::clients::protocol::{Delivery, LockedRecords};
 use crate::settings::{Backoff, Letters};
 
 const GROUP: &str = "share";
@@ -38,9 +38,9 @@ fn built(value: &str, due: Option<&str>) -> Batch {
     builder.build(None).unwrap()
 }
 
-const fn locked(deliveries: u32, failures: u16) -> Unfinished {
+const fn locked(deliveries: u32, failures: u16) -> UnfinishedRecord {
     let state = RecordState::Locked(Holder::Worker(7));
-    Unfinished { state, deliveries, failures, is_suspect: false, batch_max: None, copy: None }
+    UnfinishedRecord { state, deliveries, failures, is_suspect: false, batch_max: None, copy: None }
 }
 
 impl Scene {
@@ -68,7 +68,7 @@ impl Scene {
     }
 
     /// An entry gives the records below `end` this state. Returns the violated property.
-    fn change(&mut self, now_ms: i64, end: u64, state: Option<Unfinished>) -> Option<&'static str> {
+    fn change(&mut self, now_ms: i64, end: u64, state: Option<UnfinishedRecord>) -> Option<&'static str> {
         self.change_with(now_ms, end, state, |change| change.progress.accepted = state.map_or(end, |_| 0))
     }
 
@@ -77,7 +77,7 @@ impl Scene {
         &mut self,
         now_ms: i64,
         end: u64,
-        state: Option<Unfinished>,
+        state: Option<UnfinishedRecord>,
         edit: impl FnOnce(&mut QueueChange),
     ) -> Option<&'static str> {
         let mut change = Box::new(QueueChange {
@@ -95,7 +95,11 @@ impl Scene {
         let at =
             Moment { index: RaftIndex(self.entries), term: Term(1), now_ms, latest: TimestampMs(now_ms) };
         self.queues
-            .applied(command, at, Others { transactions: &self.transactions, compaction: &self.compaction })
+            .applied(
+                command,
+                at,
+                OtherOracles { transactions: &self.transactions, compaction: &self.compaction },
+            )
             .err()
             .map(|found| found.property)
     }
@@ -105,7 +109,11 @@ impl Scene {
         let mut scene = Self::after(AcknowledgeType::Reject);
         let failure = Failure::Rejected;
         assert_eq!(
-            scene.change(100, 1, Some(Unfinished { state: RecordState::Dead(failure), ..locked(1, 1) })),
+            scene.change(
+                100,
+                1,
+                Some(UnfinishedRecord { state: RecordState::Dead(failure), ..locked(1, 1) })
+            ),
             None
         );
 
@@ -133,10 +141,10 @@ impl Scene {
 
     /// Without a `token`, the session of connection 1 gets it.
     fn deliver_to(&mut self, token: Option<u64>, value: &str) -> Option<&'static str> {
-        let acquired = vec![Acquired { first: Offset(0), last: Offset(0), deliveries: 1 }];
-        let logs = vec![Handed { log: LOG, acquired, batches: vec![batch(value, None)] }];
+        let acquired = vec![AcquiredRange { first: Offset(0), last: Offset(0), deliveries: 1 }];
+        let logs = vec![LockedRecords { log: LOG, acquired, batches: vec![batch(value, None)] }];
         let delivery = Delivery { token, logs, ..Delivery::default() };
-        let others = Others { transactions: &self.transactions, compaction: &self.compaction };
+        let others = OtherOracles { transactions: &self.transactions, compaction: &self.compaction };
         self.queues.delivered(TAKE, &delivery, others).err().map(|found| found.property)
     }
 
@@ -191,7 +199,7 @@ fn a_record_is_unfinished_until_the_log_loses_it() {
         queues.trimmed(LOG, Offset(start), false);
         assert_eq!(
             queues
-                .unfinished(Others { transactions: &transactions, compaction: &compaction })
+                .unfinished(OtherOracles { transactions: &transactions, compaction: &compaction })
                 .map(|found| found.property),
             expected
         );
@@ -265,7 +273,7 @@ fn a_job_that_the_log_has_lost_counts_as_removed_and_as_nothing_else() {
 fn a_queue_must_count_the_unseen_records_that_the_retention_of_finished_ones_removes() {
     let mut scene = Scene::new(false, None);
     scene.queues.groups.values_mut().for_each(|group| group.starts_at_end = true);
-    let starts = vec![(LOG, Opening { unseen: Offset(0)..Offset(3), goal_sum: 0 })];
+    let starts = vec![(LOG, QueueOpening { unseen: Offset(0)..Offset(3), goal_sum: 0 })];
     let open =
         QueueCommand::Open { queue: KEY.queue, starts, replaces: false, time: TimestampMs(0), filter: None };
     assert_eq!(scene.apply(0, &open), None);
@@ -274,14 +282,16 @@ fn a_queue_must_count_the_unseen_records_that_the_retention_of_finished_ones_rem
     assert!(
         scene
             .queues
-            .unfinished(Others { transactions: &scene.transactions, compaction: &scene.compaction })
+            .unfinished(OtherOracles { transactions: &scene.transactions, compaction: &scene.compaction })
             .is_some()
     );
 
     let count = |change: &mut QueueChange| (change.progress.removed, change.records) = (3, Vec::new());
     assert_eq!(scene.change_with(0, 3, None, count), None);
     assert_eq!(
-        scene.queues.unfinished(Others { transactions: &scene.transactions, compaction: &scene.compaction }),
+        scene
+            .queues
+            .unfinished(OtherOracles { transactions: &scene.transactions, compaction: &scene.compaction }),
         None
     );
 }
@@ -294,13 +304,13 @@ fn a_last_attempt_must_be_alone() {
         assert_eq!(scene.change(0, 2, Some(locked(1, 0))), None);
 
         let stamped = |offset| built("value", None).stamped_bytes(Offset(offset), LeaderEpoch::ZERO);
-        let acquired = vec![Acquired { first: Offset(0), last: Offset(1), deliveries: 1 }];
-        let logs = vec![Handed { log: LOG, acquired, batches: vec![stamped(0), stamped(1)] }];
+        let acquired = vec![AcquiredRange { first: Offset(0), last: Offset(1), deliveries: 1 }];
+        let logs = vec![LockedRecords { log: LOG, acquired, batches: vec![stamped(0), stamped(1)] }];
         let delivery = Delivery { token: Some(7), logs, ..Delivery::default() };
         let found = scene.queues.delivered(
             Take { records_max: 2, ..TAKE },
             &delivery,
-            Others { transactions: &scene.transactions, compaction: &scene.compaction },
+            OtherOracles { transactions: &scene.transactions, compaction: &scene.compaction },
         );
         assert_eq!(found.err().map(|found| found.property), expected);
     }
@@ -310,7 +320,7 @@ fn a_last_attempt_must_be_alone() {
 fn a_lost_session_may_fail_its_records_but_a_closed_one_must_not() {
     for (is_closed, expected) in [(false, None), (true, Some(ONE_HOLDER))] {
         let mut scene = Scene::new(false, None);
-        let record = Unfinished { state: RecordState::Locked(Holder::Session(7)), ..locked(1, 0) };
+        let record = UnfinishedRecord { state: RecordState::Locked(Holder::Session(7)), ..locked(1, 0) };
         assert_eq!(scene.change(0, 1, Some(record)).or(scene.deliver_to(None, "value")), None);
         if is_closed {
             scene.queues.holders.closes_session(1);
@@ -318,7 +328,7 @@ fn a_lost_session_may_fail_its_records_but_a_closed_one_must_not() {
         }
 
         scene.queues.holders.ends_session(1);
-        let failed = Unfinished { state: RecordState::Waiting(TimestampMs(400)), ..locked(1, 1) };
+        let failed = UnfinishedRecord { state: RecordState::Waiting(TimestampMs(400)), ..locked(1, 1) };
         assert_eq!(scene.change(100, 1, Some(failed)), expected);
     }
 }

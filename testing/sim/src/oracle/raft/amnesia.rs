@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::eraftpb::{Message, MessageType};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
-use super::raft_logs::Held;
+use super::raft_logs::GroupLog;
 use crate::oracle::{Result, Violation, holds};
 
 const PROPERTY: &str = "no vote by a replica that lost state";
@@ -87,7 +87,7 @@ impl Amnesia {
         node: NodeId,
         group: GroupId,
         message: &Message,
-        log: Option<&Held>,
+        log: Option<&GroupLog>,
     ) -> Result<()> {
         let broken = |seen: String| Err(Violation::of(PROPERTY, seen));
         let promise = promise(message);
@@ -181,8 +181,8 @@ mod tests {
         message
     }
 
-    fn disk(term: u64, vote: u64) -> Held {
-        Held { durable_vote: (term, vote), ..Held::default() }
+    fn disk(term: u64, vote: u64) -> GroupLog {
+        GroupLog { durable_vote: (term, vote), ..GroupLog::default() }
     }
 
     #[test]
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn a_vote_that_is_not_on_disk_is_a_violation() {
         let mut checker = Amnesia::default();
-        let mut sent = |held: &Held| checker.sent(NodeId(0), GROUP, &grant(1, 2, 5), Some(held));
+        let mut sent = |held: &GroupLog| checker.sent(NodeId(0), GROUP, &grant(1, 2, 5), Some(held));
         assert_eq!(sent(&disk(5, 2)), Ok(()));
         assert_eq!(sent(&disk(6, 0)), Ok(()), "the disk has a later term, so the vote no longer matters");
         assert!(sent(&disk(5, 0)).is_err());

@@ -1,4 +1,4 @@
-//! **Election safety**: a group has at most one leader in a term.
+//! **Election safety**: a raft group has at most one leader in a term.
 //!
 //! This is the first of the five properties that Raft guarantees (D. Ongaro and J. Ousterhout, "In
 //! Search of an Understandable Consensus Algorithm", 2014, figure 3). The checker gets each new
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use tidelog_wire::ids::{GroupId, NodeId, Term};
 
-use super::raft_logs::Held;
+use super::raft_logs::GroupLog;
 use crate::oracle::{Result, holds};
 
 /// The leader of each term.
@@ -59,7 +59,7 @@ impl ElectionSafety {
         node: NodeId,
         group: GroupId,
         message: &Message,
-        log: Option<&Held>,
+        log: Option<&GroupLog>,
     ) -> Result<()> {
         let is_candidate =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);

@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 
 use tidelog_wire::ids::{GroupId, NodeId, Term};
 
-use super::raft_logs::Held;
+use super::raft_logs::GroupLog;
 use crate::oracle::{Result, holds};
 
 /// The committed entries of all groups.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderCompleteness {
-    groups: BTreeMap<GroupId, BTreeMap<u64, Committed>>,
+    groups: BTreeMap<GroupId, BTreeMap<u64, CommittedEntry>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Committed {
+struct CommittedEntry {
     term: u64,
     /// The lowest term in which a replica is known to have considered the entry committed.
     by: u64,
@@ -29,7 +29,7 @@ impl LeaderCompleteness {
     /// Records that a replica in term `now` considers an entry committed.
     pub(crate) fn committed(&mut self, group: GroupId, index: u64, term: u64, now: Term) {
         let entries = self.groups.entry(group).or_default();
-        let known = entries.entry(index).or_insert(Committed { term, by: now.get() });
+        let known = entries.entry(index).or_insert(CommittedEntry { term, by: now.get() });
         known.by = known.by.min(now.get());
     }
 
@@ -37,7 +37,13 @@ impl LeaderCompleteness {
     ///
     /// # Errors
     /// The log lacks an entry that was committed in an earlier term.
-    pub(crate) fn elected(&self, group: GroupId, node: NodeId, term: Term, log: Option<&Held>) -> Result<()> {
+    pub(crate) fn elected(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        term: Term,
+        log: Option<&GroupLog>,
+    ) -> Result<()> {
         let base = log.map_or(0, |log| log.base);
         let first = log.and_then(|log| log.entries.first_key_value()).map_or(base, |(first, _)| *first);
         let from = first.min(base.saturating_add(1));
@@ -59,14 +65,15 @@ impl LeaderCompleteness {
 
 #[cfg(test)]
 mod tests {
-    use super::super::raft_logs::Lies;
+    use super::super::raft_logs::EntryDigest;
     use super::*;
 
     const GROUP: GroupId = GroupId(1);
 
-    fn log(terms: &[(u64, u64)]) -> Held {
-        let entries = terms.iter().map(|(index, term)| (*index, Lies { term: *term, hash: 0 })).collect();
-        Held { entries, ..Held::default() }
+    fn log(terms: &[(u64, u64)]) -> GroupLog {
+        let entries =
+            terms.iter().map(|(index, term)| (*index, EntryDigest { term: *term, hash: 0 })).collect();
+        GroupLog { entries, ..GroupLog::default() }
     }
 
     #[test]
@@ -75,13 +82,13 @@ mod tests {
         checker.committed(GROUP, 1, 1, Term(1));
         checker.committed(GROUP, 2, 1, Term(2));
 
-        let elected = |term, held: &Held| checker.elected(GROUP, NodeId(0), Term(term), Some(held));
+        let elected = |term, held: &GroupLog| checker.elected(GROUP, NodeId(0), Term(term), Some(held));
         assert_eq!(elected(3, &log(&[(1, 1), (2, 1), (3, 2)])), Ok(()));
         assert!(elected(3, &log(&[(1, 1)])).is_err(), "entry 2 is missing");
         assert!(elected(3, &log(&[(1, 1), (2, 2)])).is_err(), "entry 2 has another term");
         assert_eq!(elected(2, &log(&[(1, 1)])), Ok(()), "entry 2 may have been committed after the election");
 
-        let compacted = Held { base: 2, ..Held::default() };
+        let compacted = GroupLog { base: 2, ..GroupLog::default() };
         assert_eq!(elected(3, &compacted), Ok(()), "the checkpoint contains both entries");
         assert!(checker.elected(GROUP, NodeId(0), Term(3), None).is_err(), "the log is missing");
     }

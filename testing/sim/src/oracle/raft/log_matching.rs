@@ -21,13 +21,13 @@ use crate::oracle::{Result, holds};
 #[derive(Debug, Default)]
 pub(crate) struct LogMatching {
     /// The first report of each entry, by group, index and term.
-    entries: BTreeMap<(GroupId, u64, u64), First>,
+    entries: BTreeMap<(GroupId, u64, u64), FirstSighting>,
     /// The entries of each node that are written, but not synced yet.
-    written: BTreeMap<NodeId, Vec<Written>>,
+    written: BTreeMap<NodeId, Vec<WrittenEntries>>,
 }
 
 #[derive(Debug)]
-struct Written {
+struct WrittenEntries {
     group: GroupId,
     /// The term of the previous entry, if known.
     before: Option<u64>,
@@ -35,7 +35,7 @@ struct Written {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct First {
+struct FirstSighting {
     hash: u64,
     /// The term of the previous entry, if known.
     before: Option<u64>,
@@ -47,12 +47,12 @@ impl LogMatching {
     /// of the entry before them, if known.
     pub(crate) fn wrote(&mut self, node: NodeId, group: GroupId, before: Option<u64>, entries: &[Entry]) {
         let entries = entries.to_vec();
-        self.written.entry(node).or_default().push(Written { group, before, entries });
+        self.written.entry(node).or_default().push(WrittenEntries { group, before, entries });
     }
 
     /// Checks all entries that `node` wrote, because they are on its disk now.
     pub(crate) fn synced(&mut self, node: NodeId) -> Result<()> {
-        for Written { group, before, entries } in self.written.remove(&node).unwrap_or_default() {
+        for WrittenEntries { group, before, entries } in self.written.remove(&node).unwrap_or_default() {
             self.lie(node, group, before, &entries)?;
         }
         Ok(())
@@ -80,8 +80,11 @@ impl LogMatching {
         let mut before = before;
         for entry in entries {
             let hash = lies(entry).hash;
-            let first =
-                self.entries.entry((group, entry.index, entry.term)).or_insert(First { hash, before, node });
+            let first = self.entries.entry((group, entry.index, entry.term)).or_insert(FirstSighting {
+                hash,
+                before,
+                node,
+            });
             first.before = first.before.or(before);
 
             let same = first.before.is_none() || before.is_none() || first.before == before;

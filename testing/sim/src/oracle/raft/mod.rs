@@ -1,4 +1,4 @@
-//! Checkers of the raft logs and members of groups: the properties that Raft guarantees, and what a
+//! Checkers of the raft logs and members of raft groups: the properties that Raft guarantees, and what a
 //! replica must know before it votes or is deleted.
 
 pub(crate) mod amnesia;

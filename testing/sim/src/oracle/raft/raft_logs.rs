@@ -20,7 +20,7 @@ const PROPERTY: &str = "synced data survives";
 
 /// An entry in a raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Lies {
+pub(crate) struct EntryDigest {
     pub(crate) term: u64,
     /// Hash of its type and bytes.
     pub(crate) hash: u64,
@@ -28,11 +28,11 @@ pub(crate) struct Lies {
 
 /// The part of a node's raft log that belongs to one group.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct GroupLog {
     /// Replica id of the node in this group.
     pub(crate) replica: ReplicaId,
     /// The entries by index.
-    pub(crate) entries: BTreeMap<u64, Lies>,
+    pub(crate) entries: BTreeMap<u64, EntryDigest>,
     /// The node has a checkpoint that contains all entries up to this index.
     pub(crate) base: u64,
     /// Entries up to this index would survive a power failure.
@@ -47,7 +47,7 @@ pub(crate) struct Held {
     pub(crate) handed: u64,
 }
 
-impl Held {
+impl GroupLog {
     /// Index of the last entry in the log or the checkpoint.
     pub(crate) fn last(&self) -> u64 {
         self.entries.last_key_value().map_or(self.base, |(index, _)| (*index).max(self.base))
@@ -81,7 +81,7 @@ impl Held {
 /// The raft logs of all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct RaftLogs {
-    held: BTreeMap<(GroupId, NodeId), Held>,
+    held: BTreeMap<(GroupId, NodeId), GroupLog>,
     /// The replicas that ever had an entry on disk, by index and term. Deleted once the entry is
     /// known to be committed.
     replica_evidence: BTreeMap<GroupId, BTreeMap<(u64, u64), BTreeSet<ReplicaId>>>,
@@ -91,7 +91,7 @@ pub(crate) struct RaftLogs {
 
 impl RaftLogs {
     /// The part of a node's raft log that belongs to `group`.
-    pub(crate) fn of(&self, node: NodeId, group: GroupId) -> Option<&Held> {
+    pub(crate) fn of(&self, node: NodeId, group: GroupId) -> Option<&GroupLog> {
         self.held.get(&(group, node))
     }
 
@@ -185,17 +185,17 @@ impl RaftLogs {
     /// # Errors
     /// The recovered log ends before the last durable entry, has another entry in place of a durable
     /// one, or an older vote.
-    pub(crate) fn reopened(&mut self, node: NodeId, group: GroupId, found: Reopened<'_>) -> Result<()> {
+    pub(crate) fn reopened(&mut self, node: NodeId, group: GroupId, found: ReopenedGroup<'_>) -> Result<()> {
         let before = self.held.remove(&(group, node)).filter(|held| held.replica == found.replica);
         let vote = (found.hard_state.term, found.hard_state.vote);
-        let mut held = Held {
+        let mut held = GroupLog {
             replica: found.replica,
             entries: found.entries.iter().map(|entry| (entry.index, lies(entry))).collect(),
             base: found.base,
             handed: found.base,
             vote,
             commit: found.hard_state.commit,
-            ..Held::default()
+            ..GroupLog::default()
         };
 
         if let Some(before) = before {
@@ -265,7 +265,7 @@ impl RaftLogs {
 }
 
 /// Compares the entries that were durable before a crash with those that the start found.
-fn check_entries(node: NodeId, group: GroupId, before: &Held, found: &Held) -> Result<()> {
+fn check_entries(node: NodeId, group: GroupId, before: &GroupLog, found: &GroupLog) -> Result<()> {
     let durable = before.entries.range(..=before.durable);
     let changed = durable.filter(|(index, entry)| found.entries.get(index).is_some_and(|now| now != *entry));
     let Some((index, entry)) = changed.into_iter().next() else { return Ok(()) };
@@ -278,7 +278,7 @@ fn check_entries(node: NodeId, group: GroupId, before: &Held, found: &Held) -> R
 
 /// The data of one group that a node recovered from its raft log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reopened<'a> {
+pub(crate) struct ReopenedGroup<'a> {
     /// Replica id of the node in this group.
     pub(crate) replica: ReplicaId,
     pub(crate) entries: &'a [Entry],
@@ -289,13 +289,13 @@ pub(crate) struct Reopened<'a> {
 }
 
 /// The term and hash of an entry, which the checkers compare.
-pub(crate) fn lies(entry: &Entry) -> Lies {
+pub(crate) fn lies(entry: &Entry) -> EntryDigest {
     let mut hash = Xxh3::new();
     hash.update(&protobuf::ProtobufEnum::value(&entry.get_entry_type()).to_le_bytes());
     hash.update(&entry.context);
     hash.update(&[0xff]);
     hash.update(&entry.data);
-    Lies { term: entry.term, hash: hash.digest() }
+    EntryDigest { term: entry.term, hash: hash.digest() }
 }
 
 #[cfg(test)]
@@ -339,13 +339,13 @@ mod tests {
 
         let hard_state = HardState::default();
         let entries = [entry(1, 1, b"a")];
-        let found = Reopened { replica: REPLICA, entries: &entries, hard_state: &hard_state, base: 0 };
+        let found = ReopenedGroup { replica: REPLICA, entries: &entries, hard_state: &hard_state, base: 0 };
         assert!(logs.reopened(NODE, GROUP, found).is_err());
 
         // A new replica id has no earlier data.
         logs.wrote(NODE, REPLICA, &write(vec![entry(1, 1, b"a"), entry(2, 1, b"b")]));
         logs.synced(NODE);
-        let found = Reopened { replica: ReplicaId(9), ..found };
+        let found = ReopenedGroup { replica: ReplicaId(9), ..found };
         assert_eq!(logs.reopened(NODE, GROUP, found), Ok(()));
     }
 
@@ -360,7 +360,8 @@ mod tests {
             interrupted.into_iter().for_each(|write| logs.interrupted(NODE, write));
             let entries = [entry(1, 1, b"a"), entry(2, 2, b"c")];
             let hard_state = HardState::default();
-            let found = Reopened { replica: REPLICA, entries: &entries, hard_state: &hard_state, base: 0 };
+            let found =
+                ReopenedGroup { replica: REPLICA, entries: &entries, hard_state: &hard_state, base: 0 };
             logs.reopened(NODE, GROUP, found)
         };
 
@@ -379,7 +380,7 @@ mod tests {
             let write = GroupWrite { hard_state: Some(vote.clone()), ..write(vec![synced]) };
             logs.wrote(NODE, REPLICA, &write);
             logs.synced(NODE);
-            let found = Reopened { replica: REPLICA, entries: &[entry], hard_state, base: 0 };
+            let found = ReopenedGroup { replica: REPLICA, entries: &[entry], hard_state, base: 0 };
             logs.reopened(NODE, GROUP, found)
         };
 

@@ -1,4 +1,4 @@
-//! **Safe removal**: a node deletes a replica only once its group can do without it.
+//! **Safe removal**: a node deletes a replica only once its raft group can do without it.
 //!
 //! A voter's log and vote may be needed as long as it is a member. They may be needed even longer: after
 //! a power failure, a replica knows only those membership changes that it durably knows to be committed.

@@ -15,11 +15,11 @@ use crate::oracle::{Result, Violation};
 /// The applied entries and their outcomes, as first reported.
 #[derive(Debug, Default)]
 pub(crate) struct StateMachineSafety {
-    entries: BTreeMap<(GroupId, RaftIndex), Seen>,
+    entries: BTreeMap<(GroupId, RaftIndex), AppliedEntry>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Seen {
+struct AppliedEntry {
     entry: u64,
     outcome: u64,
     node: NodeId,
@@ -42,7 +42,7 @@ impl StateMachineSafety {
         let mut new = false;
         let first = *self.entries.entry((group, index)).or_insert_with(|| {
             new = true;
-            Seen { entry, outcome, node }
+            AppliedEntry { entry, outcome, node }
         });
         let what = match (first.entry == entry, first.outcome == outcome) {
             (true, true) => return Ok(new),

@@ -20,7 +20,7 @@ const COMMITTED_READS: &str = "a committed read has exactly the committed batche
 
 /// A batch of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stored {
+pub(crate) struct StoredBatch {
     pub(crate) first: Offset,
     pub(crate) last: Offset,
     /// Hash of the bytes that no node may change.
@@ -30,7 +30,7 @@ pub(crate) struct Stored {
 
 /// What a committed read has returned for a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Served {
+pub(crate) enum ServedContent {
     Records,
     Replacement,
 }
@@ -38,7 +38,7 @@ pub(crate) enum Served {
 #[derive(Debug, Default)]
 struct Log {
     /// By their last offset.
-    batches: BTreeMap<Offset, Stored>,
+    batches: BTreeMap<Offset, StoredBatch>,
     open: BTreeMap<ProducerId, OpenTransaction>,
     controls: BTreeMap<Offset, ControlRecord>,
     /// The offsets of the control batches that abort.
@@ -64,7 +64,7 @@ impl Logs {
     }
 
     /// The batch of a transaction that contains `offset`.
-    pub(crate) fn batch_at(&self, log: LogId, offset: Offset) -> Option<Stored> {
+    pub(crate) fn batch_at(&self, log: LogId, offset: Offset) -> Option<StoredBatch> {
         let (_, batch) = self.all.get(&log)?.batches.range(offset..).next()?;
         Some(*batch).filter(|batch| batch.first <= offset)
     }
@@ -81,7 +81,7 @@ impl Logs {
     }
 
     /// A batch of `producer` was appended.
-    pub(crate) fn appended(&mut self, log: LogId, producer: ProducerEpoch, batch: Stored) {
+    pub(crate) fn appended(&mut self, log: LogId, producer: ProducerEpoch, batch: StoredBatch) {
         let log = self.all.entry(log).or_default();
         log.batches.insert(batch.last, batch);
         log.open.entry(producer.id).or_insert(OpenTransaction { first: batch.first, epoch: producer.epoch });
@@ -155,7 +155,7 @@ impl Logs {
         log: LogId,
         offsets: Range<Offset>,
         may_lack: Offset,
-        served: &BTreeMap<Offset, Served>,
+        served: &BTreeMap<Offset, ServedContent>,
         ledger: &Ledger,
     ) -> Result<()> {
         let batches = self.all.get(&log).into_iter().flat_map(|log| log.batches.range(offsets.start..));
@@ -163,8 +163,8 @@ impl Logs {
             let found = served.get(last);
             let outcome = ledger.outcome(batch.transaction);
             let is_right = match found {
-                Some(Served::Records) => outcome == Some(TransactionEnd::Committed),
-                Some(Served::Replacement) => outcome == Some(TransactionEnd::Aborted),
+                Some(ServedContent::Records) => outcome == Some(TransactionEnd::Committed),
+                Some(ServedContent::Replacement) => outcome == Some(TransactionEnd::Aborted),
                 None => batch.first < may_lack,
             };
             holds(COMMITTED_READS, is_right, || {
@@ -190,19 +190,19 @@ mod tests {
     fn a_committed_read_of_an_open_or_aborted_batch_is_a_violation() {
         let mut logs = Logs::default();
         let mut ledger = Ledger::default();
-        let batch = Stored { first: Offset(2), last: Offset(4), content: 0, transaction: KEY };
+        let batch = StoredBatch { first: Offset(2), last: Offset(4), content: 0, transaction: KEY };
         logs.appended(LOG, ProducerEpoch::default(), batch);
 
-        let is_right = |ledger: &Ledger, served: Option<Served>| {
+        let is_right = |ledger: &Ledger, served: Option<ServedContent>| {
             let served = served.map(|served| (Offset(4), served)).into_iter().collect();
             logs.read_committed(NodeId(0), LOG, Offset(0)..Offset(5), Offset(0), &served, ledger).is_ok()
         };
         ledger.changed("id", Some(KEY), TransactionEnd::Aborted);
-        assert!(!is_right(&ledger, Some(Served::Records)), "open");
+        assert!(!is_right(&ledger, Some(ServedContent::Records)), "open");
 
         ledger.changed("id", None, TransactionEnd::Aborted);
-        assert!(!is_right(&ledger, Some(Served::Records)), "aborted");
+        assert!(!is_right(&ledger, Some(ServedContent::Records)), "aborted");
         assert!(!is_right(&ledger, None), "a gap");
-        assert!(is_right(&ledger, Some(Served::Replacement)));
+        assert!(is_right(&ledger, Some(ServedContent::Replacement)));
     }
 }

@@ -347,7 +347,7 @@ impl Cluster {
         let (group, log) = self.channel_with("restored", &[]).await;
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         for _ in 0..3 {
-            assert_eq!(builder.push(TimestampMs(7), Some(b"key"), Some(b"job"), &[]), Ok(Pushed::Taken));
+            assert_eq!(builder.push(TimestampMs(7), Some(b"key"), Some(b"job"), &[]), Ok(PushOutcome::Taken));
         }
 
         let whole = AnyBatch::parse(builder.build(None).unwrap().into_bytes(), BatchLimits::CAP).unwrap();

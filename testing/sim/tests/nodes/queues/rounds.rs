@@ -10,7 +10,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// A native worker that holds one job.
 #[derive(Debug)]
-struct Busy {
+struct BusyWorker {
     broker: Arc<Broker>,
     leader: NodeHandle,
     process: Process<Report>,
@@ -18,7 +18,7 @@ struct Busy {
     held: (u64, Record),
 }
 
-impl Busy {
+impl BusyWorker {
     fn request(&self, records_max: u32, acknowledgements: Vec<Acknowledgements>) -> TakeRequest {
         let group = GROUP.to_owned();
         let generation = self.place.1.generation;
@@ -31,7 +31,7 @@ impl Busy {
         let ranges = vec![Acknowledgement { first: offset, last: offset, kind: AcknowledgeType::Accept }];
         let request = self.request(1, vec![Acknowledgements { log: self.place.1, holder, ranges }]);
         let (taken, batches) =
-            Box::pin(self.broker.queues().take_native(&request, &mut Unlimited)).await.unwrap();
+            Box::pin(self.broker.queues().take_native(&request, &mut UnlimitedBudget)).await.unwrap();
         assert!(taken.is_acknowledged);
         self.held = (taken.holder, only_record(&batches[0]));
     }
@@ -52,7 +52,8 @@ impl Busy {
         let answered = Clock::now(&self.process);
         let request = self.request(0, Vec::new());
         self.process.sleep(pause).await;
-        let (taken, _) = Box::pin(self.broker.queues().take_native(&request, &mut Unlimited)).await.unwrap();
+        let (taken, _) =
+            Box::pin(self.broker.queues().take_native(&request, &mut UnlimitedBudget)).await.unwrap();
         assert!(taken.has_work);
         Clock::now(&self.process).saturating_sub(answered)
     }
@@ -60,7 +61,7 @@ impl Busy {
 
 impl Cluster {
     /// Returns the workers of a queue with enough jobs. Its followers pause, so the next round takes much longer than [`LIMIT`].
-    async fn begin_before_slow_round<const N: usize>(&mut self) -> [Busy; N] {
+    async fn begin_before_slow_round<const N: usize>(&mut self) -> [BusyWorker; N] {
         self.begin().await;
         let place = self.channel_with("jobs", &[]).await;
         self.subscribe("jobs").await;
@@ -74,7 +75,7 @@ impl Cluster {
             let held = self.take_job(place).await;
             let leader = self.node(broker.node().get());
             let process = self.test.clone();
-            workers.push(Busy { broker: Arc::clone(&broker), leader, process, place, held });
+            workers.push(BusyWorker { broker: Arc::clone(&broker), leader, process, place, held });
         }
 
         for follower in self.nodes.iter().filter(|node| node.id != broker.node()) {

@@ -7,10 +7,10 @@ use tidelog_archive::{Archive, Objects as _};
 use tidelog_broker::Broker;
 use tidelog_messages::protocol::{self, BackupProgress, BackupStep, PendingAnswer, Request, RequestError};
 use tidelog_node::unsafe_recovery::survey::uncovered;
-use tidelog_operations::restore::{Scratch, Wanted};
+use tidelog_operations::restore::{ChannelSelection, Scratch};
 use tidelog_operations::{AdminClient, backup, import, restore};
 use tidelog_sim::backups::Tool;
-use tidelog_state::checkpoint::Uncovered;
+use tidelog_state::checkpoint::UncoveredChanges;
 
 use super::*;
 
@@ -251,7 +251,7 @@ fn the_newest_state_has_the_newest_cursor_in_any_mix_of_checkpoints() {
 
             let name = format!("mix-{mix}");
             let has_child = mix >= 4;
-            let wanted = Wanted {
+            let wanted = ChannelSelection {
                 channels: vec!["orders".to_owned()],
                 generation: None,
                 new_name: Some(name.clone()),
@@ -282,7 +282,7 @@ fn an_import_has_the_records_and_the_newest_cursor_after_each_step() {
         for (number, image) in steps.all().into_iter().chain([&mixed]).enumerate() {
             let name = format!("copy-{number}");
             let client = cluster.tool_client();
-            let mut in_raft_log = Uncovered::default();
+            let mut in_raft_log = UncoveredChanges::default();
             image.after(|storage, dir| in_raft_log = uncovered(storage, dir, dir, NOW).unwrap());
 
             let source =

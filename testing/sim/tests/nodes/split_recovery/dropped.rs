@@ -1,16 +1,16 @@
 //! What the tools say about a node that has dropped obsolete records, and has not got its snapshot.
 
-use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting};
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Recurrence};
 use tidelog_node::unsafe_recovery::dropped::take_dropped;
 
 use super::*;
-use crate::returning::Old;
+use crate::returning::OldRecords;
 
-const WAYS: [Old; 2] = [Old::Trimmed, Old::TrimmedInActiveSegment];
+const WAYS: [OldRecords; 2] = [OldRecords::Trimmed, OldRecords::TrimmedInActiveSegment];
 
 impl Cluster {
     /// Node 2 drops its old records, and the snapshot still does not fit.
-    async fn drop_old_records(&mut self, old: Old) -> (GroupId, LogId) {
+    async fn drop_old_records(&mut self, old: OldRecords) -> (GroupId, LogId) {
         let (group, _, log) = self.return_to_small_disk(old).await;
         self.fill(group, log).await;
         self.links.join();
@@ -19,7 +19,7 @@ impl Cluster {
     }
 }
 
-fn image_without(old: Old) -> (Image, GroupId, LogId) {
+fn image_without(old: OldRecords) -> (Image, GroupId, LogId) {
     let mut left = None;
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
         let (group, log) = cluster.drop_old_records(old).await;
@@ -122,7 +122,7 @@ fn a_recovery_names_no_trim_beyond_that_of_the_group() {
 
     let mut left = None;
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
-        let (group, _, log) = cluster.return_to_small_disk(Old::Trimmed).await;
+        let (group, _, log) = cluster.return_to_small_disk(OldRecords::Trimmed).await;
         cluster.kill(2);
         left = Some((cluster.image(2, "with all records", 0), group, log));
     });
@@ -131,7 +131,7 @@ fn a_recovery_names_no_trim_beyond_that_of_the_group() {
     record_obsolete(&whole.disk, group, log, 5, 10);
     let without_hole = trim_of(&whole);
 
-    let (punched, group, log) = image_without(Old::TrimmedInActiveSegment);
+    let (punched, group, log) = image_without(OldRecords::TrimmedInActiveSegment);
     record_obsolete(&punched.disk, group, log, 5, 10);
 
     assert_eq!((without_hole, trim_of(&punched)), (vec![5], vec![10]));
@@ -143,7 +143,7 @@ fn a_recovery_names_no_trim_beyond_that_of_the_group() {
 fn no_record_of_an_installed_snapshot_is_obsolete() {
     for restarts in [false, true] {
         Cluster::new(1).with_ordered_messages().play(async |cluster| {
-            let (group, _, log) = cluster.return_to_small_disk(Old::Kept).await;
+            let (group, _, log) = cluster.return_to_small_disk(OldRecords::Kept).await;
             cluster.kill(2);
             let disk = cluster.nodes[2].disk.clone();
             disk.set_free_bytes(1 << 30);
@@ -155,7 +155,7 @@ fn no_record_of_an_installed_snapshot_is_obsolete() {
             // The first removal is that of the manifest's temporary file.
             let manifest = data().join("staging").join(group.to_string()).join("manifest");
             let fault = Fault::next(Operation::Remove, Failure::Io).on_path(manifest.to_str().unwrap());
-            disk.inject(Fault { after: 1, lasting: Lasting::Always, ..fault });
+            disk.inject(Fault { after: 1, lasting: Recurrence::Always, ..fault });
             cluster.wait("node 2 catches up", |cluster| cluster.has_caught_up(log)).await;
             disk.clear_faults();
             assert!(disk.files().contains(&manifest), "the staging directory stays");

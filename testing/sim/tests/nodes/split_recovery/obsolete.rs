@@ -1,14 +1,14 @@
 //! The unsafe recovery of a node that has dropped obsolete records, and has not got its snapshot.
 
 use super::*;
-use crate::returning::Old;
+use crate::returning::OldRecords;
 
 /// Regression: the trim was lost with the other nodes. The records before it were missing, and nothing reported that.
 #[test]
 fn records_that_were_dropped_for_a_lost_snapshot_count_as_damaged() {
     let mut left = None;
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
-        let (group, _, log) = cluster.return_to_small_disk(Old::Trimmed).await;
+        let (group, _, log) = cluster.return_to_small_disk(OldRecords::Trimmed).await;
         // Now the snapshot does not fit.
         cluster.fill(group, log).await;
         cluster.links.join();

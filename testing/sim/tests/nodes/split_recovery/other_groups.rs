@@ -1,7 +1,7 @@
-//! A single node rebuilds the checkpoints of one group. An intact group relies on what that one has lost.
+//! A single node rebuilds the checkpoints of one raft group. An intact group relies on what that one has lost.
 
 use tidelog_state::groups::{CommittedOffset, ConsumerCommand, ConsumerOffset};
-use tidelog_state::transactions::{EndRule, Joined, TransactionCommand, TransactionRefusal};
+use tidelog_state::transactions::{EndRule, TransactionCommand, TransactionRefusal, TransactionScope};
 use tidelog_wire::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
 use tidelog_wire::records::TransactionEnd;
 
@@ -78,7 +78,7 @@ fn a_transaction_that_was_open_cannot_commit() {
 
         let time = cluster.node(0).append_time();
         let spare = Some(producer.id);
-        let joined = Joined { logs: [(KEPT, PARENT)].into(), ..Joined::default() };
+        let joined = TransactionScope { logs: [(KEPT, PARENT)].into(), ..TransactionScope::default() };
         for command in [
             TransactionCommand::Init { id: id(), owner: None, named: None, timeout_ms: 600_000, spare, time },
             TransactionCommand::Join { id: id(), producer, joined, time },

@@ -59,7 +59,7 @@ pub(crate) async fn work(profile: &Path, channel: &str, group: &str, round: Roun
     let mut workers = Vec::new();
     for client in clients(profile, round)? {
         let worker = client.worker(channel, WorkerOptions::new(group)).await?;
-        workers.push(Working { worker, jobs: Vec::new() });
+        workers.push(NativeWorker { worker, jobs: Vec::new() });
     }
 
     let mut measured = round.run(workers).await?;
@@ -81,13 +81,13 @@ pub(crate) fn value_of(job: &Job) -> &[u8] {
     job.record.value.as_deref().unwrap_or_default()
 }
 
-struct Working {
+struct NativeWorker {
     worker: Worker,
     /// Taken, and not accepted yet.
     jobs: Vec<Job>,
 }
 
-impl Stepper for Working {
+impl Stepper for NativeWorker {
     async fn step(&mut self, records: u32) -> Result<Vec<u64>> {
         let Self { worker, jobs } = self;
         if !jobs.is_empty() {

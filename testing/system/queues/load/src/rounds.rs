@@ -45,7 +45,7 @@ pub(crate) trait Stepper: Send + 'static {
 }
 
 /// The result of a round.
-pub(crate) struct Measured {
+pub(crate) struct RoundResult {
     /// Records per second.
     pub(crate) rate: f64,
     /// Also those of the steps that were not measured.
@@ -53,7 +53,7 @@ pub(crate) struct Measured {
 }
 
 impl Round {
-    pub(crate) async fn run(self, mut workers: Vec<impl Stepper>) -> Result<Measured> {
+    pub(crate) async fn run(self, mut workers: Vec<impl Stepper>) -> Result<RoundResult> {
         let Self { fetch, overlaps, seconds, backlog, .. } = self;
         let first = workers.len() as u64 * u64::from(fetch);
         if backlog < 2 * first {
@@ -94,11 +94,11 @@ impl Round {
             numbers.extend(own);
             elapsed = elapsed.max(ended);
         }
-        Ok(Measured { rate: (numbers.len() - before) as f64 / elapsed.as_secs_f64(), numbers })
+        Ok(RoundResult { rate: (numbers.len() - before) as f64 / elapsed.as_secs_f64(), numbers })
     }
 }
 
-impl Measured {
+impl RoundResult {
     /// The number of records. Fails unless they are the first ones of the backlog, each once.
     pub(crate) fn each_once(&mut self) -> Result<u64> {
         self.numbers.sort_unstable();

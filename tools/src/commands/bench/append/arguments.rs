@@ -28,7 +28,7 @@ pub(crate) struct Append {
     /// Number of nodes of the new cluster.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
     pub(crate) nodes: u64,
-    /// Seconds between two checkpoints of a group in the new cluster. Default: a third of the run.
+    /// Seconds between two checkpoints of a raft group in the new cluster. Default: a third of the run.
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) checkpoint_seconds: Option<u64>,
     #[command(flatten)]

@@ -25,7 +25,7 @@ struct Counts {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct NodeActivity {
     /// Number of raft log syncs on all nodes.
     pub(super) syncs: u64,
     /// Number of checkpoints on all nodes.
@@ -39,9 +39,9 @@ pub(super) async fn around(
     nodes: &[ProfileNode],
     often: bool,
     work: impl Future<Output = Result<()>>,
-) -> Result<Seen> {
+) -> Result<NodeActivity> {
     let before = look(nodes).await;
-    let mut seen = Seen::default();
+    let mut seen = NodeActivity::default();
     tokio::select! {
         done = work => done?,
         () = watch(nodes, &mut seen.during), if often => {}

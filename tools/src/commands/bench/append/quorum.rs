@@ -17,12 +17,12 @@ use tokio::time::Instant;
 use crate::error::{CliError, Result};
 use crate::files;
 
-type Synced = std::io::Result<()>;
+type SyncResult = std::io::Result<()>;
 
 /// One thread and one file per node. The threads end when this is dropped.
 pub(super) struct QuorumSync {
     begin: Vec<SyncSender<()>>,
-    done: Receiver<Synced>,
+    done: Receiver<SyncResult>,
 }
 
 impl QuorumSync {

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use super::arguments::Append;
 use super::baseline::Baseline;
-use super::pages::Seen;
+use super::pages::NodeActivity;
 use crate::measure::figures::{Percentiles, float, ratio, rounded};
-use crate::measure::load::{Loaded, Sample};
+use crate::measure::load::{LoadResult, Sample};
 use crate::measure::report::Report;
 
 /// If the disk of the nodes is unknown, all figures that depend on it are missing.
 pub(super) fn report(
     append: &Append,
     nodes: usize,
-    loaded: &Loaded,
+    loaded: &LoadResult,
     baseline: &Baseline,
-    seen: &Seen,
+    seen: &NodeActivity,
 ) -> Report {
     let mut during = Vec::new();
     let mut outside = Vec::new();

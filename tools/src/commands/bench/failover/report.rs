@@ -11,7 +11,7 @@ use crate::measure::report::Report;
 use crate::output::Answer;
 
 #[derive(Debug, Default)]
-pub(super) struct Measured {
+pub(super) struct Measurements {
     /// Time from SIGKILL of the leader to the next acknowledged write, for each round.
     pub(super) failovers: Vec<Duration>,
     /// The slowest write of each window: undisturbed, with a `transfer-leader`, with a graceful stop.
@@ -23,7 +23,7 @@ pub(super) struct Measured {
 
 /// The report of one run, and what the check of its records has found.
 #[derive(Debug, Serialize)]
-pub(super) struct Checked {
+pub(super) struct CheckedReport {
     #[serde(flatten)]
     report: Report,
     findings: Vec<String>,
@@ -36,8 +36,8 @@ fn pauses(around: &str, times: &[Duration]) -> Report {
         .with("each_ms", Vec::from_iter(times.iter().copied().map(milliseconds)))
 }
 
-impl Checked {
-    pub(super) fn new(measured: &Measured, verdict: ReadBack, load_writers: u32) -> Self {
+impl CheckedReport {
+    pub(super) fn new(measured: &Measurements, verdict: ReadBack, load_writers: u32) -> Self {
         let rows = [
             pauses("from a kill to the next acknowledged write", &measured.failovers),
             pauses("slowest write, undisturbed", &measured.undisturbed),
@@ -65,7 +65,7 @@ impl Checked {
     }
 }
 
-impl Answer for Checked {
+impl Answer for CheckedReport {
     fn text(&self) -> String {
         self.report.text()
     }
@@ -77,12 +77,12 @@ mod tests {
 
     #[test]
     fn the_median_is_a_measured_value() {
-        let measured = |milliseconds: &[u64]| Measured {
+        let measured = |milliseconds: &[u64]| Measurements {
             failovers: milliseconds.iter().copied().map(Duration::from_millis).collect(),
             undisturbed: [3, 1, 2].map(Duration::from_millis).to_vec(),
-            ..Measured::default()
+            ..Measurements::default()
         };
-        let checked = Checked::new(&measured(&[300, 100, 200, 900]), ReadBack::default(), 4);
+        let checked = CheckedReport::new(&measured(&[300, 100, 200, 900]), ReadBack::default(), 4);
         let json = serde_json::to_value(&checked).unwrap();
         let kills = &json["pauses"][0];
         let undisturbed = &json["pauses"][1];
@@ -91,7 +91,7 @@ mod tests {
         assert!(undisturbed["max_ms"] == 3.0 && undisturbed["each_ms"][1] == 1.0, "{json}");
         assert!(checked.verdict().is_ok());
         let lost = ReadBack { findings: vec!["1 lost".to_owned()], ..ReadBack::default() };
-        let error = Checked::new(&measured(&[]), lost, 4).verdict().unwrap_err();
+        let error = CheckedReport::new(&measured(&[]), lost, 4).verdict().unwrap_err();
         assert!(error.to_string().contains("1 lost"), "{error}");
     }
 }

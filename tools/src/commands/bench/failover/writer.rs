@@ -5,9 +5,10 @@
 //! the ledger.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tidelog_client::{Client, ConsumerOptions, NewRecord, Producer, ProducerOptions, Start};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -111,7 +112,7 @@ impl Writes {
 }
 
 fn locked(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
-    ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    ledger.lock()
 }
 
 async fn write(
@@ -153,7 +154,12 @@ async fn check(client: &Client, channel: &str, partition: u32, ledger: &Ledger) 
             return Ok(checker.finish());
         }
         if fetched.records.is_empty() {
-            return Err(CliError::Stalled { log: consumer.log(), offset: consumer.position(), end });
+            return Err(CliError::Stalled {
+                channel: channel.to_owned(),
+                log: consumer.log(),
+                offset: consumer.position(),
+                end,
+            });
         }
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Kafka {
     /// Ends a round after this number of requests on each connection, instead of after --seconds.
     #[arg(long, value_name = "N", conflicts_with = "seconds", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub(super) requests: Option<u64>,
-    /// Seconds of the same load before each round. They are in no figure.
+    /// Seconds of the same load before each round. They are not measured.
     #[arg(long, value_name = "S", default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=3600))]
     pub(super) warm_up_seconds: u64,
     /// Seconds without load before each warm-up, in which the brokers finish the work of the last round.
@@ -45,6 +45,9 @@ pub(crate) struct Kafka {
     /// Age in seconds at which the load `lagging` reads each record again.
     #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(0..=3600))]
     pub(super) lag_seconds: u64,
+    /// Further connections to the leaders, which stay open and silent during each round.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(super) idle_connections: u16,
     /// A process of the named cluster on this machine. The report then has its processor time. Repeat the
     /// flag for further processes.
     #[arg(long, value_name = "NAME=PID", value_parser = process)]

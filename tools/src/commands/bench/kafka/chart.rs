@@ -8,7 +8,7 @@ use tidelog_wire::lengths::narrow;
 
 use super::arguments::Load;
 use super::report::Summary;
-use crate::commands::bench::picture::{self, Area, Drawn, INK, PRIMARY, SECONDARY};
+use crate::commands::bench::picture::{self, Area, DrawResult, INK, PRIMARY, SECONDARY};
 
 /// Characters of the longest bar.
 const COLUMNS: u64 = 40;
@@ -35,7 +35,7 @@ pub(super) fn text(title: &str, loads: &[(Load, Vec<Summary>)]) -> String {
 }
 
 /// The picture, as a whole document.
-pub(super) fn svg(title: &str, loads: &[(Load, Vec<Summary>)]) -> Drawn<String> {
+pub(super) fn svg(title: &str, loads: &[(Load, Vec<Summary>)]) -> DrawResult<String> {
     let mut height = TITLE_HEIGHT + MARGIN;
     for (_, summaries) in loads {
         height += LOAD_HEIGHT + CLUSTER_HEIGHT * i32::try_from(summaries.len()).unwrap_or(0);
@@ -45,7 +45,7 @@ pub(super) fn svg(title: &str, loads: &[(Load, Vec<Summary>)]) -> Drawn<String> 
     picture::document(size, |area| draw(area, title, loads))
 }
 
-fn draw(area: &Area<'_>, title: &str, loads: &[(Load, Vec<Summary>)]) -> Drawn<()> {
+fn draw(area: &Area<'_>, title: &str, loads: &[(Load, Vec<Summary>)]) -> DrawResult<()> {
     let large = ("sans-serif", 20.0_f64).into_font().color(&INK);
     let small = ("sans-serif", 17.0_f64).into_font().color(&INK);
     area.draw_text(title, &large, (MARGIN, 16))?;

@@ -13,7 +13,7 @@ use tidelog_wire::batch::{BatchHeader, BatchLimits};
 use tokio::time::Instant;
 
 use super::fault::Fault;
-use super::producer::{Tally, Until, micros};
+use super::producer::{StopCondition, Tally, micros};
 use super::topic::{CLIENT_ID, Leader, Topic};
 
 /// Later versions need the id of the topic.
@@ -23,7 +23,7 @@ const WAIT_MS_MAX: i32 = 500;
 const FETCH_BYTES_MAX: i32 = 1 << 20;
 
 /// The response to one fetch.
-pub(super) struct Fetched {
+pub(super) struct FetchOutcome {
     /// The records in its complete batches.
     pub(super) offsets: Range<u64>,
     pub(super) log_start: u64,
@@ -31,7 +31,7 @@ pub(super) struct Fetched {
     is_throttled: bool,
 }
 
-impl Fetched {
+impl FetchOutcome {
     /// Counts the fetch, but neither its records nor a latency.
     pub(super) fn count_request(&self, tally: &mut Tally) {
         tally.requests += 1;
@@ -67,7 +67,7 @@ impl Consumer {
     }
 
     /// Fetches the next records, and moves past them. Returns none if the broker had none in time.
-    pub(super) async fn fetch(&mut self) -> Result<Fetched, Fault> {
+    pub(super) async fn fetch(&mut self) -> Result<FetchOutcome, Fault> {
         let Response::Fetch(response) = self.connection.ask_in(self.version, &self.request()).await? else {
             unreachable!("the decoder gets the API of the request");
         };
@@ -82,7 +82,7 @@ impl Consumer {
 
         let first = self.offset;
         self.pass(&result.records.joined())?;
-        Ok(Fetched {
+        Ok(FetchOutcome {
             offsets: first..self.offset,
             log_start: u64::try_from(result.log_start_offset).unwrap_or(0),
             high_watermark: result.high_watermark,
@@ -132,7 +132,7 @@ impl Consumer {
     }
 
     /// Fails unless the broker had exactly the `expected` records when it answered.
-    pub(super) fn check_end(&self, fetched: &Fetched, expected: u64) -> Result<(), Fault> {
+    pub(super) fn check_end(&self, fetched: &FetchOutcome, expected: u64) -> Result<(), Fault> {
         if u64::try_from(fetched.high_watermark) == Ok(expected) {
             return Ok(());
         }
@@ -140,7 +140,7 @@ impl Consumer {
     }
 
     /// Reads a partition of `end` records again and again.
-    async fn replay(&mut self, end: u64, until: Until) -> Result<Tally, Fault> {
+    async fn replay(&mut self, end: u64, until: StopCondition) -> Result<Tally, Fault> {
         let mut tally = Tally::empty();
         loop {
             let asked_at = Instant::now();
@@ -161,7 +161,11 @@ impl Consumer {
 }
 
 /// Lets all consumers replay their partitions, which have `end` records each. The first fault ends all.
-pub(super) async fn replay_all(consumers: &mut [Consumer], end: u64, until: Until) -> Result<Tally, Fault> {
+pub(super) async fn replay_all(
+    consumers: &mut [Consumer],
+    end: u64,
+    until: StopCondition,
+) -> Result<Tally, Fault> {
     let mut replays: FuturesUnordered<_> =
         consumers.iter_mut().map(|consumer| consumer.replay(end, until)).collect();
     let mut sum = Tally::empty();

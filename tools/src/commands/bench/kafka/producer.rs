@@ -30,12 +30,12 @@ const THROTTLE_MAX: Duration = Duration::from_secs(600);
 
 /// When a connection starts no further request.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Until {
+pub(super) enum StopCondition {
     Time(Instant),
     Requests(u64),
 }
 
-impl Until {
+impl StopCondition {
     /// Whether a connection that has started so many `requests` may start another one.
     pub(super) fn allows(self, now: Instant, requests: u64) -> bool {
         match self {
@@ -129,7 +129,7 @@ impl Producer {
     }
 
     /// Returns when all of its requests are acknowledged.
-    async fn send(mut self, until: Until) -> Result<(Self, Tally), Fault> {
+    async fn send(mut self, until: StopCondition) -> Result<(Self, Tally), Fault> {
         let mut tally = Tally::empty();
         let mut in_flight = VecDeque::<Instant>::new();
         let mut written = self.template.bytes().len();
@@ -211,7 +211,7 @@ impl Producer {
 /// Runs all producers at the same time. The first fault closes all connections.
 pub(super) async fn send_all(
     producers: Vec<Producer>,
-    until: Until,
+    until: StopCondition,
 ) -> Result<(Vec<Producer>, Tally), Fault> {
     let mut tasks = JoinSet::new();
     for producer in producers {

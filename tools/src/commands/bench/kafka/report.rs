@@ -128,7 +128,7 @@ impl Summary {
 
 /// The rounds with their report.
 #[derive(Serialize)]
-pub(super) struct Measured<'a> {
+pub(super) struct Measurements<'a> {
     #[serde(flatten)]
     report: Report,
     /// One for each round, in their order. Too long for the text.
@@ -141,7 +141,7 @@ pub(super) struct Measured<'a> {
     pub(super) loads: Vec<(Load, Vec<Summary>)>,
 }
 
-impl<'a> Measured<'a> {
+impl<'a> Measurements<'a> {
     pub(super) fn new(asked: &Kafka, rounds: &'a [Round]) -> Self {
         let mut loads = Vec::new();
         let mut results = Vec::new();
@@ -169,6 +169,7 @@ impl<'a> Measured<'a> {
 
         let report = Report::of("record_bytes", RECORD_BYTES)
             .with("warm_up_seconds", asked.warm_up_seconds)
+            .with("idle_connections", u64::from(asked.idle_connections))
             .with("seconds", asked.requests.is_none().then_some(asked.seconds))
             .with("requests_per_connection", asked.requests)
             .table("clusters", clusters)
@@ -193,7 +194,7 @@ impl<'a> Measured<'a> {
     }
 }
 
-impl Answer for Measured<'_> {
+impl Answer for Measurements<'_> {
     fn text(&self) -> String {
         format!("{}\n\n{}", self.report.text(), chart::text(&self.title, &self.loads))
     }

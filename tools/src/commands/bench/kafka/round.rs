@@ -19,8 +19,9 @@ use super::arguments::{Kafka, Kind, Load};
 use super::consumer::{Consumer, replay_all};
 use super::fault::{Fault, retried};
 use super::figures::{Figures, Meter};
+use super::idle::IdleConnections;
 use super::paced;
-use super::producer::{Producer, Until, send_all};
+use super::producer::{Producer, StopCondition, send_all};
 use super::topic::{Leader, Topic, by_broker};
 
 #[derive(Debug)]
@@ -43,8 +44,8 @@ impl Round {
 
 /// Creates `topic` and measures its load. The caller deletes it.
 pub(super) async fn measure(topic: &Topic<'_>, asked: &Kafka) -> Result<Figures, Fault> {
-    let after = |seconds: u64| Until::Time(Instant::now() + Duration::from_secs(seconds));
-    let until = || asked.requests.map_or_else(|| after(asked.seconds), Until::Requests);
+    let after = |seconds: u64| StopCondition::Time(Instant::now() + Duration::from_secs(seconds));
+    let until = || asked.requests.map_or_else(|| after(asked.seconds), StopCondition::Requests);
     let start_meter = || Meter::start(asked.pids(&topic.cluster.name));
     let pause = Duration::from_secs(asked.pause_seconds);
     retried(|| topic.create()).await?;
@@ -52,6 +53,7 @@ pub(super) async fn measure(topic: &Topic<'_>, asked: &Kafka) -> Result<Figures,
 
     let ids = retried(|| topic.cluster.producer_ids(topic.load.producers)).await?;
     let (mut producers, leaders) = retried(|| start(topic, &ids)).await?;
+    let idle = IdleConnections::open(topic, &leaders, asked.idle_connections).await?;
 
     let figures = match topic.load.kind {
         Kind::Write => {
@@ -62,7 +64,8 @@ pub(super) async fn measure(topic: &Topic<'_>, asked: &Kafka) -> Result<Figures,
             meter.stop(tally, &leaders)
         }
         Kind::Replay { requests } => {
-            (producers, _) = send_all(producers, Until::Requests(asked.requests.unwrap_or(requests))).await?;
+            (producers, _) =
+                send_all(producers, StopCondition::Requests(asked.requests.unwrap_or(requests))).await?;
             sleep(pause).await;
             let end = acknowledged(&producers, 0);
             let mut consumers = Consumer::open_all(topic, &leaders, 1).await?;
@@ -73,6 +76,7 @@ pub(super) async fn measure(topic: &Topic<'_>, asked: &Kafka) -> Result<Figures,
         Kind::Paced(pace) => Box::pin(paced::measure(topic, &mut producers, &leaders, pace, asked)).await?,
     };
 
+    idle.check_alive().await?;
     check_same(&leaders, &topic.leaders().await?)?;
     for (partition, found) in topic.end_offsets(&leaders).await? {
         let expected = acknowledged(&producers, partition);
@@ -98,7 +102,7 @@ async fn start(topic: &Topic<'_>, ids: &[ProducerEpoch]) -> Result<(Vec<Producer
         }
     }
 
-    let (producers, _) = send_all(producers, Until::Requests(1)).await?;
+    let (producers, _) = send_all(producers, StopCondition::Requests(1)).await?;
     check_same(&leaders, &topic.leaders().await?)?;
     Ok((producers, leaders))
 }

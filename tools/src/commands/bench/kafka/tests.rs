@@ -18,7 +18,7 @@ use super::arguments::{Kafka, Kind};
 use super::fault::Fault;
 use super::figures::Figures;
 use super::producer::Tally;
-use super::report::{Measured, verdict};
+use super::report::{Measurements, verdict};
 use super::round::Round;
 use super::schedule::{Recorder, Schedule, Timeline};
 use super::template::Template;
@@ -47,6 +47,8 @@ enum Defect {
     NoDeletion,
     /// Serves no batch at offset 1.
     Gap,
+    /// Closes a connection that was silent while others have produced.
+    ClosesIdle,
 }
 
 #[derive(Default)]
@@ -67,6 +69,10 @@ struct Broker {
 }
 
 impl Broker {
+    fn closes_connection_idle_since(&self, requests: u64) -> bool {
+        self.defect == Defect::ClosesIdle && self.requests > requests
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the benchmark uses few APIs")]
     fn answer(&mut self, version: i16, request: Request) -> Response {
         match request {
@@ -216,8 +222,13 @@ async fn serve(
     broker: Arc<Mutex<Broker>>,
 ) -> std::io::Result<()> {
     loop {
+        let requests_before = broker.lock().unwrap().requests;
         let mut frame = vec![0_u8; usize::try_from(stream.read_u32().await?).unwrap()];
         stream.read_exact(&mut frame).await?;
+        if broker.lock().unwrap().closes_connection_idle_since(requests_before) {
+            return Ok(());
+        }
+
         let frame = Bytes::from(frame);
         let wire::RequestHeader { api, version, correlation_id, .. } = wire::decode_header(&frame).unwrap();
         assert!(version <= 7, "the broker does not offer version {version} of {api:?}");
@@ -427,7 +438,7 @@ fn a_summary_has_median_range_and_ratio_of_the_rounds_that_succeeded() {
     let b = [Some(400), None, Some(300)].map(|rate| round("b", rate));
     let rounds: Vec<Round> = a.into_iter().chain(b).chain([round("c", None)]).collect();
 
-    let measured = Measured::new(&asked, &rounds);
+    let measured = Measurements::new(&asked, &rounds);
 
     let json = serde_json::to_value(&measured).unwrap();
     let column =
@@ -461,11 +472,11 @@ fn a_chart_names_an_unfinished_round_and_a_result_that_the_benchmark_has_limited
         Round { number, load: asked.loads[0], cluster: cluster.to_owned(), result }
     });
 
-    let measured = Measured::new(&asked, &rounds);
+    let measured = Measurements::new(&asked, &rounds);
 
     let title = &measured.title;
     assert!(title.contains("rounds: 1 of") && title.ends_with("each, and one unfinished"), "{title}");
-    assert!(Measured::new(&asked, &rounds[..2]).title.ends_with("each"));
+    assert!(Measurements::new(&asked, &rounds[..2]).title.ends_with("each"));
     for shown in [measured.text(), chart::svg(title, &measured.loads).unwrap()] {
         assert_eq!(shown.matches("limited by the benchmark").count(), 1, "{shown}");
     }
@@ -560,7 +571,7 @@ fn a_fixed_rate_compares_latencies_and_names_a_backlog_and_the_time_of_the_serve
         Round { number: 1, load: asked.loads[0], cluster: cluster.to_owned(), result }
     });
 
-    let measured = Measured::new(&asked, &rounds);
+    let measured = Measurements::new(&asked, &rounds);
 
     let svg = chart::svg(&measured.title, &measured.loads).unwrap();
     assert!(svg.contains("b: 100 us, 0.50 x, p99: 100 us, replicas: 3, backlog in 1 of 2 rounds"), "{svg}");
@@ -568,4 +579,18 @@ fn a_fixed_rate_compares_latencies_and_names_a_backlog_and_the_time_of_the_serve
     let json = serde_json::to_value(&measured).unwrap();
     assert_eq!(json["results"][1]["server_us_per_record"].to_string(), "30.0");
     assert_eq!(json["results"][1]["server_us_per_request"].to_string(), "60.0");
+}
+
+#[tokio::test]
+async fn a_round_fails_if_the_broker_closes_an_idle_connection() {
+    let line = "--servers BROKER --loads single --rounds 1";
+    let with_idle = format!("{line} --idle-connections 2");
+    for (defect, line, succeeds) in [
+        (Defect::Healthy, with_idle.as_str(), true),
+        (Defect::ClosesIdle, line, true),
+        (Defect::ClosesIdle, &with_idle, false),
+    ] {
+        let (_, rounds, _) = bench(defect, line).await;
+        assert_eq!(rounds[0].result.is_ok(), succeeds, "{defect:?}, {line}: {:?}", rounds[0].result);
+    }
 }

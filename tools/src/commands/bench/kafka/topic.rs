@@ -102,7 +102,10 @@ async fn any_of(servers: &[String], security: &Security) -> Result<Connection, F
 }
 
 /// The brokers, of which there is at least one, and the partitions of `topic`.
-async fn metadata(connection: &mut Connection, topic: Option<&str>) -> Result<MetadataResponse, Fault> {
+pub(super) async fn metadata(
+    connection: &mut Connection,
+    topic: Option<&str>,
+) -> Result<MetadataResponse, Fault> {
     let topic = topic.map(|name| MetadataRequestTopic { name: Some(name.to_owned()), ..Default::default() });
     let topics = Some(Vec::from_iter(topic));
     let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };

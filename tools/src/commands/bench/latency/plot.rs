@@ -11,7 +11,7 @@ use std::time::Duration;
 use plotters::prelude::*;
 
 use super::schedule::{ABOVE_MIN, Run, Stage};
-use crate::commands::bench::picture::{self, Area, Drawn, GRID, INK, PRIMARY, SECONDARY};
+use crate::commands::bench::picture::{self, Area, DrawResult, GRID, INK, PRIMARY, SECONDARY};
 use crate::measure::figures::{float, milliseconds, rounded};
 use crate::output::json_name;
 
@@ -21,11 +21,11 @@ const SIZE: (u32, u32) = (860, 520);
 type Point = (f64, f64);
 
 /// The picture of `run`, as a whole document.
-pub(super) fn svg(title: &str, run: &Run) -> Drawn<String> {
+pub(super) fn svg(title: &str, run: &Run) -> DrawResult<String> {
     picture::document(SIZE, |area| draw(area, title, run))
 }
 
-fn draw(area: &Area<'_>, title: &str, run: &Run) -> Drawn<()> {
+fn draw(area: &Area<'_>, title: &str, run: &Run) -> DrawResult<()> {
     let text = ("sans-serif", 17.0_f64).into_font().color(&INK);
     area.draw_text(title, &("sans-serif", 20.0_f64).into_font().color(&INK), (20, 16))?;
     if let Some(limit) = run.limit() {

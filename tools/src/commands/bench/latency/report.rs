@@ -17,7 +17,7 @@ const PERCENTILES: [(&str, u64); 5] =
 
 /// A run with its report.
 #[derive(Debug, Serialize)]
-pub(super) struct Measured {
+pub(super) struct Measurements {
     #[serde(flatten)]
     report: Report,
     /// The load in one line.
@@ -27,7 +27,7 @@ pub(super) struct Measured {
     pub(super) run: Run,
 }
 
-impl Measured {
+impl Measurements {
     pub(super) fn new(asked: &Latency, replicas: usize, run: Run) -> Self {
         let took = run.schedule.length().max(run.acknowledged.ended);
         let limit = run.limit();
@@ -83,7 +83,7 @@ impl Measured {
     }
 }
 
-impl Answer for Measured {
+impl Answer for Measurements {
     fn text(&self) -> String {
         self.report.text()
     }

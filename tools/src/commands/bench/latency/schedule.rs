@@ -198,11 +198,11 @@ pub(super) trait Sink {
     /// Returns after `time` or later.
     fn pause(&mut self, time: Duration);
     /// Queues a record. It does not wait for the acknowledgement.
-    fn send(&mut self, number: u64) -> Result<Sent>;
+    fn send(&mut self, number: u64) -> Result<SendOutcome>;
 }
 
 /// The answer of a [`Sink`].
-pub(super) enum Sent {
+pub(super) enum SendOutcome {
     /// The record is queued, after it has waited this long for space in the producer.
     Queued { waited: Duration },
     /// The run is over, and the record was not queued.
@@ -221,8 +221,8 @@ pub(super) fn generate(schedule: Schedule, sink: &mut impl Sink) -> Result<(Stag
 
         let now = sink.now();
         match sink.send(number)? {
-            Sent::Queued { waited } => blocked += waited,
-            Sent::TimeUp => break,
+            SendOutcome::Queued { waited } => blocked += waited,
+            SendOutcome::TimeUp => break,
         }
         sent.record(number, now);
     }

@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::arguments::Latency;
 use super::plot;
-use super::report::Measured;
-use super::schedule::{Limit, Recorder, Run, Schedule, Sent, Sink, Stage, generate};
+use super::report::Measurements;
+use super::schedule::{Limit, Recorder, Run, Schedule, SendOutcome, Sink, Stage, generate};
 use crate::error::{CliError, Result};
 
 /// 1,000 records of warm-up, then 10,000 measured ones.
@@ -34,7 +34,7 @@ struct Model {
     blocks: bool,
 }
 
-struct Fake {
+struct FakeSink {
     model: Model,
     deadline: Duration,
     now: Duration,
@@ -44,7 +44,7 @@ struct Fake {
     received: Recorder,
 }
 
-impl Sink for Fake {
+impl Sink for FakeSink {
     fn now(&self) -> Duration {
         self.now
     }
@@ -53,14 +53,14 @@ impl Sink for Fake {
         self.now += time;
     }
 
-    fn send(&mut self, number: u64) -> Result<Sent> {
+    fn send(&mut self, number: u64) -> Result<SendOutcome> {
         self.now += self.model.generator;
         let turn = self.now.max(self.cluster_free);
         let turn = if self.model.stall.contains(&turn) { self.model.stall.end } else { turn };
         let waited = if self.model.blocks { turn - self.now } else { Duration::ZERO };
         self.now += waited;
         if self.now > self.deadline {
-            return Ok(Sent::TimeUp);
+            return Ok(SendOutcome::TimeUp);
         }
 
         self.cluster_free = turn + self.model.cluster;
@@ -69,13 +69,13 @@ impl Sink for Fake {
             self.acknowledged.record(number, turn + ms(1));
             self.received.record(number, self.consumer_free + ms(2));
         }
-        Ok(Sent::Queued { waited })
+        Ok(SendOutcome::Queued { waited })
     }
 }
 
 impl Model {
     fn run(self) -> Run {
-        let mut fake = Fake {
+        let mut fake = FakeSink {
             model: self,
             deadline: SCHEDULE.length() + ms(30_000),
             now: Duration::ZERO,
@@ -92,7 +92,7 @@ impl Model {
     }
 }
 
-fn reported(run: Run) -> (Measured, Value) {
+fn reported(run: Run) -> (Measurements, Value) {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
@@ -100,7 +100,7 @@ fn reported(run: Run) -> (Measured, Value) {
     }
 
     let line = Line::try_parse_from(["latency", "--seconds", "10", "--warm-up-seconds", "1"]).unwrap();
-    let measured = Measured::new(&line.asked, 3, run);
+    let measured = Measurements::new(&line.asked, 3, run);
     let json = serde_json::to_value(&measured).unwrap();
     (measured, json)
 }

@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::arguments::Latency;
-use super::schedule::{Recorder, Run, Schedule, Sent, Sink, Stage, generate};
+use super::schedule::{Recorder, Run, Schedule, SendOutcome, Sink, Stage, generate};
 use crate::error::{CliError, Result};
 use crate::measure::load::OPENED_AT_ONCE;
 use crate::measure::payload::Payload;
@@ -209,7 +209,7 @@ impl Sink for Sender {
         std::thread::sleep(time);
     }
 
-    fn send(&mut self, number: u64) -> Result<Sent> {
+    fn send(&mut self, number: u64) -> Result<SendOutcome> {
         let mut queueing = pin!(self.queue(number));
         // The first poll is the generator's own work. Only a full producer makes it wait.
         let first = queueing.as_mut().poll(&mut Context::from_waker(Waker::noop()));
@@ -220,6 +220,6 @@ impl Sink for Sender {
                 (self.runtime.block_on(queueing), begun.elapsed())
             }
         };
-        Ok(if queued? { Sent::Queued { waited } } else { Sent::TimeUp })
+        Ok(if queued? { SendOutcome::Queued { waited } } else { SendOutcome::TimeUp })
     }
 }

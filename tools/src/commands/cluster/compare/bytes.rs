@@ -18,6 +18,7 @@ use tidelog_client::{BadRange, Client, VerifiedPart};
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::log_names::in_channel;
 use crate::progress;
 
 /// Pause before the next request to a replica that became shorter.
@@ -27,7 +28,7 @@ const SHORT_MAX: u32 = 100;
 
 /// A replica that could not be compared.
 #[derive(Debug, Serialize)]
-pub(super) struct Missing {
+pub(super) struct MissingReplica {
     pub(super) log: String,
     pub(super) side: String,
     pub(super) why: String,
@@ -40,17 +41,17 @@ pub(super) struct Bytes {
     pub(super) replicas: usize,
     /// Number of intact bytes.
     pub(super) bytes: u64,
-    pub(super) damaged: Vec<Damaged>,
+    pub(super) damaged: Vec<DamagedRange>,
     /// Logs whose compacted records differ.
     pub(super) differ: Vec<String>,
     /// The contents of each compacted replica.
     #[serde(skip)]
-    compacted: Vec<(Compacted, u64)>,
+    compacted: Vec<(CompactionState, u64)>,
 }
 
 /// Replicas for which this is equal have the same compacted records.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Compacted {
+struct CompactionState {
     log: String,
     start: Offset,
     compacted_to: Offset,
@@ -59,7 +60,7 @@ struct Compacted {
 
 /// Offsets that a replica cannot serve.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Damaged {
+pub(super) struct DamagedRange {
     pub(super) log: String,
     pub(super) node: NodeId,
     /// First offset.
@@ -92,7 +93,7 @@ pub(super) async fn verify(
     client: &Client,
     replicas: Vec<Replica>,
     rate: Option<u64>,
-    missing: &mut Vec<Missing>,
+    missing: &mut Vec<MissingReplica>,
 ) -> Bytes {
     let records = replicas.iter().map(Replica::records).fold(0, u64::saturating_add);
     let bar = progress::steps(usize::try_from(records).unwrap_or(usize::MAX), "verifying records");
@@ -110,7 +111,7 @@ pub(super) async fn verify(
                 Err(why) => {
                     let log = replica.name;
                     let side = format!("node {}", replica.node);
-                    missing.push(Missing { log, side, why });
+                    missing.push(MissingReplica { log, side, why });
                 }
             }
         }
@@ -190,7 +191,7 @@ async fn read(
     {
         let log = replica.name.clone();
         let start = replica.start;
-        found.compacted.push((Compacted { log, start, compacted_to, tombstones_to }, contents));
+        found.compacted.push((CompactionState { log, start, compacted_to, tombstones_to }, contents));
     }
     Ok(())
 }
@@ -218,7 +219,7 @@ impl Bytes {
 
             let log = replica.name.clone();
             let node = replica.node;
-            self.damaged.push(Damaged { log, node, start, end, refused });
+            self.damaged.push(DamagedRange { log, node, start, end, refused });
         }
     }
 
@@ -235,17 +236,18 @@ impl Bytes {
 
     /// One line per damaged range or different log, and the totals.
     pub(super) fn lines(&self) -> Vec<String> {
-        let line = |damaged: &Damaged| {
-            let Damaged { log, node, start, end, refused } = damaged;
+        let line = |damaged: &DamagedRange| {
+            let DamagedRange { log, node, start, end, refused } = damaged;
             let why = refused.as_ref().map_or_else(
                 || "damaged".to_owned(),
                 |error| format!("the disk refuses to return them: {error}"),
             );
-            format!("log {log}: offsets {start}..{end} on node {node}: {why}")
+            format!("{}: offsets {start}..{end} on node {node}: {why}", in_channel(log))
         };
 
         let mut lines: Vec<String> = self.damaged.iter().map(line).collect();
-        let differs = |log: &String| format!("log {log}: the compacted records DIFFER between replicas");
+        let differs =
+            |log: &String| format!("{}: the compacted records DIFFER between replicas", in_channel(log));
         lines.extend(self.differ.iter().map(differs));
 
         let bytes = self.bytes;
@@ -276,7 +278,7 @@ mod tests {
 
         let lines = found.lines();
         assert_eq!(lines.len(), 4, "{lines:?}");
-        assert_eq!(lines[1], "log flights/0: offsets 40..60 on node 1: damaged");
+        assert_eq!(lines[1], "partition 0 of channel `flights`: offsets 40..60 on node 1: damaged");
     }
 
     #[test]
@@ -284,7 +286,7 @@ mod tests {
         let state = |to| {
             let log = "flights/0".to_owned();
             let start = Offset(0);
-            Compacted { log, start, compacted_to: Offset(to), tombstones_to: Offset(0) }
+            CompactionState { log, start, compacted_to: Offset(to), tombstones_to: Offset(0) }
         };
         let differ = |compacted| {
             let mut found = Bytes { compacted, ..Bytes::default() };

@@ -71,7 +71,11 @@ fn differences_between_intended_and_actual_members_are_in_progress() {
     let group = MemberGroup {
         group: GroupId(1),
         leader: Some(NodeId(0)),
-        wanted: vec![wanted(1, 0, Want::Voter), wanted(2, 1, Want::Gone), wanted(3, 2, Want::Voter)],
+        wanted: vec![
+            wanted(1, 0, WantedRole::Voter),
+            wanted(2, 1, WantedRole::Gone),
+            wanted(3, 2, WantedRole::Voter),
+        ],
         voters: vec![ReplicaId(1), ReplicaId(2)],
         learners: vec![ReplicaId(3)],
     };
@@ -85,8 +89,8 @@ fn differences_between_intended_and_actual_members_are_in_progress() {
             "node 1 is being removed: its replicas move to other nodes",
             "node 2 is joining",
             "upgrade: apply version 2 starts once nodes 2 support it",
-            "group 1: replica 2 on node 1 leaves",
-            "group 1: replica 3 on node 2 changes from learner to voter",
+            "raft group 1: replica 2 on node 1 leaves",
+            "raft group 1: replica 3 on node 2 changes from learner to voter",
         ]
     );
     assert!(found.groups.iter().all(|group| group.settled == Some(false)));
@@ -111,7 +115,7 @@ fn a_node_that_is_down_or_not_ready_and_a_planned_step_are_in_progress() {
     assert_eq!(
         found.in_progress,
         [
-            "node 1 is not ready: its replicas of groups 4 are halted",
+            "node 1 is not ready: its replicas of raft groups 4 are halted",
             "node 3 does not answer",
             "next: group 4: a new replica on node 3",
         ]
@@ -152,7 +156,7 @@ fn without_a_meta_leader_the_reports_of_the_nodes_are_shown() {
 #[test]
 fn an_old_catalogue_names_no_leader() {
     let nodes = vec![member(0, NodeState::Active), member(1, NodeState::Active)];
-    let wanted = WantedReplica { replica: ReplicaId(1), node: NodeId(0), want: Want::Voter };
+    let wanted = WantedReplica { replica: ReplicaId(1), node: NodeId(0), want: WantedRole::Voter };
     let meta = MemberGroup {
         group: GroupId::META,
         leader: Some(NodeId(1)),
@@ -190,7 +194,7 @@ fn an_old_catalogue_hides_no_reports() {
     assert_eq!(found.without_leader, [GroupId::META]);
 
     // The old catalogue knows an earlier replica of the group.
-    let wanted = WantedReplica { replica: ReplicaId(7), node: NodeId(0), want: Want::Voter };
+    let wanted = WantedReplica { replica: ReplicaId(7), node: NodeId(0), want: WantedRole::Voter };
     let wanted = vec![wanted];
     let voters = vec![ReplicaId(7)];
     let meta = MemberGroup { group: GroupId::META, leader: None, wanted, voters, learners: Vec::new() };

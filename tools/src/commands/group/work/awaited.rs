@@ -21,7 +21,7 @@ const REMEMBERED_TAKES_MAX: u32 = 1_024;
 
 /// A suspect that did not fit.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Awaited {
+pub(super) struct AwaitedSuspect {
     limit: u32,
     wait: Duration,
     /// The takes of other records since its return.
@@ -30,7 +30,7 @@ pub(super) struct Awaited {
     since: Instant,
 }
 
-impl Awaited {
+impl AwaitedSuspect {
     /// Begins to keep to `limit`. `last` is the state before the take.
     pub(super) fn begin(limit: u32, last: Option<Self>, now: Instant) -> Self {
         let wait = last.map_or(FIRST_WAIT, |last| if last.takes == 0 { last.wait } else { last.wait * 2 });
@@ -56,8 +56,8 @@ mod tests {
     #[test]
     fn the_wait_for_a_suspect_doubles_only_if_other_records_came_before_it() {
         let now = Instant::now();
-        let again = |last| Awaited::begin(1, last, now);
-        let after = |last, takes: u32| (0..takes).try_fold(last, |last: Awaited, _| last.after_take());
+        let again = |last| AwaitedSuspect::begin(1, last, now);
+        let after = |last, takes: u32| (0..takes).try_fold(last, |last: AwaitedSuspect, _| last.after_take());
         let first = again(None);
 
         assert_eq!((first.limit(now), first.limit(now + FIRST_WAIT)), (Some(1), None));

@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
 use std::process::Stdio;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use procfs::process::{Process, all_processes};
@@ -43,7 +42,7 @@ const SEARCH_WAIT: Duration = Duration::from_secs(2);
 pub(super) struct Guard {
     input: Mutex<Option<ChildStdin>>,
     /// The marks for the next search. Jobs that end together share one.
-    doomed: std::sync::Mutex<BTreeSet<u64>>,
+    doomed: parking_lot::Mutex<BTreeSet<u64>>,
     searching: Mutex<()>,
 }
 
@@ -56,7 +55,7 @@ impl Guard {
         let mut child = command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?.read_u8().await?;
         let input = Mutex::new(child.stdin.take());
-        Ok((Self { input, doomed: std::sync::Mutex::default(), searching: Mutex::default() }, child))
+        Ok((Self { input, doomed: parking_lot::Mutex::default(), searching: Mutex::default() }, child))
     }
 
     /// Sets the time at which the guard kills a job.
@@ -83,7 +82,7 @@ impl Guard {
 
     /// Kills the processes with this mark, in any process group.
     pub(super) async fn kill_marked(&self, mark: u64) {
-        let doomed = || self.doomed.lock().unwrap_or_else(PoisonError::into_inner);
+        let doomed = || self.doomed.lock();
         doomed().insert(mark);
         let _turn = self.searching.lock().await;
         let marks = std::mem::take(&mut *doomed());
@@ -94,7 +93,7 @@ impl Guard {
 }
 
 /// A job, as the guard knows it.
-struct Watched {
+struct WatchedJob {
     deadline: Duration,
     group: Option<Pid>,
 }
@@ -121,7 +120,7 @@ pub(crate) async fn run() -> io::Result<()> {
 }
 
 /// Reads the worker's lines until they end, and kills jobs at their deadlines.
-async fn follow_worker(jobs: &mut BTreeMap<u64, Watched>, searches: &mut JoinSet<()>) -> io::Result<()> {
+async fn follow_worker(jobs: &mut BTreeMap<u64, WatchedJob>, searches: &mut JoinSet<()>) -> io::Result<()> {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -143,17 +142,17 @@ async fn follow_worker(jobs: &mut BTreeMap<u64, Watched>, searches: &mut JoinSet
     }
 }
 
-fn parse(line: &str) -> Option<(u64, Option<Watched>)> {
+fn parse(line: &str) -> Option<(u64, Option<WatchedJob>)> {
     let Some((mark, rest)) = line.split_once(' ') else { return Some((line.parse().ok()?, None)) };
     let (deadline, group) = rest.split_once(' ')?;
     let group = Pid::from_raw(group.parse::<u32>().ok()?.try_into().ok()?);
     Some((
         mark.parse().ok()?,
-        Some(Watched { deadline: Duration::from_millis(deadline.parse().ok()?), group }),
+        Some(WatchedJob { deadline: Duration::from_millis(deadline.parse().ok()?), group }),
     ))
 }
 
-fn kill(jobs: BTreeMap<u64, Watched>, searches: &mut JoinSet<()>) {
+fn kill(jobs: BTreeMap<u64, WatchedJob>, searches: &mut JoinSet<()>) {
     for group in jobs.values().filter_map(|job| job.group) {
         // The group may be empty by now.
         kill_process_group(group, Signal::KILL).unwrap_or_default();

@@ -57,7 +57,7 @@ pub(super) enum JobOutcome {
 }
 
 /// A job that is over.
-pub(super) struct Ended {
+pub(super) struct EndedJob {
     pub(super) job: Job,
     /// `None` if the job has succeeded, and the loop must accept it: see [`Supervisor::offers_accept`].
     pub(super) verdict: Option<JobOutcome>,
@@ -88,7 +88,7 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     /// Runs a job and acknowledges its record. Its take began at `asked`.
-    pub(super) async fn run(self: Arc<Self>, job: Job, asked: Instant) -> Ended {
+    pub(super) async fn run(self: Arc<Self>, job: Job, asked: Instant) -> EndedJob {
         let (mut process, asked) = match Box::pin(self.start(&job, asked)).await {
             Ok(started) => started,
             Err(reason) => return self.acknowledge(job, AcknowledgeType::Return, report(reason)).await,
@@ -97,7 +97,7 @@ impl Supervisor {
         let has_succeeded = matches!(&cause, Cause::Exit(Ok(status)) if status.success());
         let mut errors = process.end(has_succeeded, &self.guard).await;
         if has_succeeded && errors.is_done && self.offers_accept.swap(false, Ordering::SeqCst) {
-            return Ended { job, verdict: None, reason: String::new() };
+            return EndedJob { job, verdict: None, reason: String::new() };
         }
 
         let exit_code = if let Cause::Exit(Ok(status)) = &cause { status.code() } else { None };
@@ -226,12 +226,12 @@ impl Supervisor {
     }
 
     /// Accepts a job that the loop has not accepted.
-    pub(super) async fn accept(self: Arc<Self>, job: Job) -> Ended {
+    pub(super) async fn accept(self: Arc<Self>, job: Job) -> EndedJob {
         self.acknowledge(job, AcknowledgeType::Accept, report(ExitStatus::default().to_string())).await
     }
 
     /// Repeats the acknowledgement until the leader answers, or until the worker ends.
-    async fn acknowledge(&self, job: Job, kind: AcknowledgeType, report: FailureReport) -> Ended {
+    async fn acknowledge(&self, job: Job, kind: AcknowledgeType, report: FailureReport) -> EndedJob {
         let (verdict, is_failure) = match kind {
             AcknowledgeType::Accept => (JobOutcome::Accepted, false),
             AcknowledgeType::Reject => (JobOutcome::Rejected, true),
@@ -266,7 +266,7 @@ impl Supervisor {
             sleep(PAUSE).await;
         };
         let error = error.map(|error| format!("; {error}")).unwrap_or_default();
-        Ended { job, verdict: Some(verdict), reason: report.message + &error }
+        EndedJob { job, verdict: Some(verdict), reason: report.message + &error }
     }
 }
 

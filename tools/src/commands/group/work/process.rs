@@ -15,11 +15,11 @@ use std::io::{self, Seek as _, Write as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::{ExitStatus, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use rustix::io::{Errno, FdFlags, fcntl_dupfd_cloexec, fcntl_setfd, ioctl_fionread};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process_group, setrlimit};
@@ -70,7 +70,7 @@ pub(super) fn allow_files_for(jobs: u32) {
 impl Launcher {
     /// Starts the first process of `job`. Blocks until its program is loaded.
     pub(super) fn start(&self, job: &Job, mark: u64) -> io::Result<Process> {
-        let starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+        let starting = STARTING.lock();
         let (mut command, record) = self.command(job)?;
         fcntl_setfd(&record, FdFlags::empty())?;
 

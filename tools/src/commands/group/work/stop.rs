@@ -5,9 +5,10 @@
 
 use std::io;
 use std::os::fd::AsRawFd;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
@@ -103,12 +104,12 @@ impl Stop {
 
     /// Goes on to `phase`. The worker ends with the first such error.
     pub(super) fn fail(&self, phase: Phase, error: CliError) {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+        self.error.lock().get_or_insert(error);
         self.advance(phase);
     }
 
     pub(super) fn take_error(&self) -> Option<CliError> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.error.lock().take()
     }
 
     pub(super) fn has_begun(&self) -> bool {

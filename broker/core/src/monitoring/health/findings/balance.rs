@@ -1,12 +1,15 @@
-//! Findings about the balance: stuck splits and moves, uneven load, and drained nodes.
+//! Splits of raft groups and moves of replicas can get stuck, and the load can stay uneven. These rules of the
+//! health check report both. They also report partitions that are too busy to balance, and *drained* nodes,
+//! which an operator keeps free of leaders.
 //!
-//! Uneven load endangers no record, and operators pause and drain in order to restart nodes. So all of these are notices,
-//! except a stuck split: its groups cannot replace a replica.
+//! Uneven load endangers no record, and operators pause the balancer and drain nodes in order to restart
+//! them. So these reports are only notices, and the cluster still counts as healthy. The exception is a stuck
+//! split, because its raft groups cannot replace a replica.
 
 use std::collections::BTreeSet;
 
 use tidelog_messages::protocol::{Finding, FindingKind, HotPartition, Level};
-use tidelog_state::cluster::Want;
+use tidelog_state::cluster::WantedRole;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
 use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, named, person, run};
@@ -27,7 +30,7 @@ fn stuck(survey: &Survey<'_>) -> Option<Finding> {
 
     let line = |&(group, seconds): &(GroupId, u64)| {
         let what = match catalogue.planned_split(group) {
-            Some(plan) => format!("its split into group {}", plan.child),
+            Some(plan) => format!("its split into raft group {}", plan.child),
             None if catalogue.awaits_first_leader(group) => "its first leader after a split".to_owned(),
             None => format!("a change of its replicas on {}", named("node", awaited(survey, group))),
         };
@@ -63,9 +66,9 @@ fn awaited(survey: &Survey<'_>, group: GroupId) -> BTreeSet<NodeId> {
     let members = placement.reported.as_ref().filter(|_| !survey.catalogue.is_splitting(group));
     let open = placement.replicas.iter().filter(|(id, replica)| {
         members.is_none_or(|members| match replica.want {
-            Want::Voter => !members.voters.contains(id),
-            Want::Learner => !members.learners.contains(id),
-            Want::Gone => true,
+            WantedRole::Voter => !members.voters.contains(id),
+            WantedRole::Learner => !members.learners.contains(id),
+            WantedRole::Gone => true,
         })
     });
     open.map(|(_, replica)| replica.node).collect()
@@ -119,9 +122,9 @@ fn drained(survey: &Survey<'_>, node: NodeId) -> Finding {
     let led = groups.filter(|group| survey.group_health(*group).leader == Some(node));
     let summary = format!("node {node} is drained: leaders stay off it");
     let risk = if survey.catalogue.leading_nodes().next().is_some() {
-        "None. It keeps its replicas, and still leads the groups that no other voter can take."
+        "None. It keeps its replicas, and still leads the raft groups that no other voter can take."
     } else {
-        "None. But all active nodes are drained, so they still lead the groups."
+        "None. But all active nodes are drained, so they still lead the raft groups."
     };
     let next = run(
         format!("tidelog cluster drain {node} --undo"),

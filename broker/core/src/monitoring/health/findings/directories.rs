@@ -1,6 +1,9 @@
-//! Findings about members that run with another data directory than the catalogue lists.
+//! A member may run with another data directory than the cluster has registered for it. The directory is either
+//! empty, for example because a volume is not mounted, or *retired*: the cluster has replaced the directory or
+//! removed the node. These rules of the health check report such members.
 //!
-//! Such a member is down for the cluster, but a start does not help it, and a replacement may lose records.
+//! Such a member is down for the cluster, but the usual advice for a node that is down is wrong for it: the
+//! node runs already, and replacing it may lose records.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! What all rules need to write a finding.
+//! A *finding* is one problem that the health check reports. All findings should have the same form and
+//! wording. These helpers build a finding and its next step, and format lists, counts and durations.
 
 use std::fmt::Display;
 

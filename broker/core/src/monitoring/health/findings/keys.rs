@@ -1,4 +1,11 @@
-//! Findings about the keys of encryption at rest. A missing key is no damage, so no step repairs or deletes anything.
+//! Encrypted records are unreadable without their keys. These rules of the health check report three problems
+//! with encryption at rest:
+//!
+//! - A node lacks, or cannot load, a *master key*: a key from the operator that wraps the keys of channels.
+//! - A node cannot decrypt some records.
+//! - Enabling encryption, or changing the master key, makes no progress.
+//!
+//! A missing key is not damage, so no suggested step repairs or deletes anything.
 
 use std::collections::BTreeSet;
 
@@ -57,7 +64,7 @@ fn undecryptable(survey: &Survey<'_>) -> Option<Finding> {
         for (log, error) in problems.undecryptable.iter().filter(|(log, _)| survey.group_of(*log).is_some()) {
             nodes.insert(*node);
             logs.insert(*log);
-            evidence.push(format!("node {node}, log {log}: {error}"));
+            evidence.push(format!("node {node}, {log:#}: {error}"));
         }
     }
 

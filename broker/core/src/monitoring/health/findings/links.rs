@@ -1,4 +1,6 @@
-//! Findings about links that work, but badly.
+//! A link between two nodes can work and still slow the cluster down. These rules of the health check report
+//! links that lose packets, and links with long round trips unless all links have them. They also report small
+//! socket buffers, but only on a node to which packets are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +50,7 @@ fn far(links: &[Direction<'_>]) -> Option<Finding> {
     })
 }
 
-/// The nodes with the most of these links. One link has two.
+/// The nodes that are an end of most of these links. For a single link, these are both of its ends.
 fn suspects(links: &[Direction<'_>]) -> Vec<NodeId> {
     let mut partners: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
     for (from, link) in links {

@@ -1,7 +1,13 @@
-//! Findings about records that are damaged or gone.
+//! An operator must learn of damaged or lost records, even after the damage is cleaned up. So these rules of
+//! the health check report a loss as two separate problems, called *findings*. Records are lost if the disks of
+//! all replicas are gone, or if the same offsets are damaged on all replicas.
 //!
-//! A loss is two findings. One describes the state, and ends when an operator has deleted the channel or the range.
-//! The other one is the loss itself. The catalogue keeps it until an operator acknowledges it.
+//! The first finding describes the current state: reads fail. It ends when an operator has deleted the channel
+//! or the damaged range. The second finding is the loss itself. The replicated metadata of the cluster stores
+//! the loss, and the finding stays until an operator acknowledges it.
+//!
+//! The rules also report damage that another replica can repair, a disk that refuses reads, and lost offsets of
+//! consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,15 @@
-//! Findings about mirrors: one for each concern of each mirror.
+//! A *mirror* keeps copies of another cluster's topics, and an operator relies on them in a disaster. These
+//! rules of the health check make one *finding* (a reported problem) for each concern of a mirror:
 //!
-//! No step is a command to paste, because `recopy` deletes records that only the copy may still have.
+//! - A copy is behind its source.
+//! - A copy is *halted*: it cannot continue, for example because the source has other records.
+//! - A copy is *unproven*: it may have missed a tombstone that the source has compacted away.
+//! - The source got records after the copies were promoted to writable channels.
+//!
+//! A further finding reports that the state of the mirrors has been unknown for 5 minutes.
+//!
+//! The advice names commands, but always within a task for a person to judge, and never as a command to paste.
+//! The reason is that `tidelog mirror recopy` deletes records that perhaps only the copy still has.
 
 use std::time::Duration;
 

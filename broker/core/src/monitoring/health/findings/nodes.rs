@@ -1,4 +1,6 @@
-//! Findings about members: those that do not answer, broken links, clocks, and removals that do not end.
+//! Most outages begin with a node or its network. These rules of the health check report members that are down,
+//! give no report, or cannot confirm their metadata with a majority. They also report broken links, wrong
+//! clocks, and the removal of a node that may not end because other nodes are down.
 
 use std::collections::BTreeSet;
 
@@ -87,7 +89,7 @@ fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
     Some(Finding { affected: survey.affected(&logs), ..found })
 }
 
-/// The end of a sentence about the groups that a silent node may lead.
+/// The end of a sentence about the raft groups that a silent node may lead.
 fn unknown_groups(survey: &Survey<'_>, node: NodeId) -> String {
     let is_unknown =
         |group: &&GroupHealth| group.state == GroupState::Unknown && group.voters.contains(&node);
@@ -150,8 +152,7 @@ fn broken_links(survey: &Survey<'_>) -> Option<Finding> {
     let line = |&(one, other): &(NodeId, NodeId)| {
         format!("no connection between node {one} ({}) and node {other} ({})", address(one), address(other))
     };
-    let risk =
-        "This loses no record. If one of these nodes leads a group, the other one gets none of its records.";
+    let risk = "This loses no record. If one of these nodes leads a raft group, the other one gets none of its records.";
     let next = person("Let UDP pass between these addresses in both directions: check firewalls and routes.");
     let nodes: BTreeSet<NodeId> = broken.iter().flat_map(|(one, other)| [*one, *other]).collect();
 

@@ -1,7 +1,14 @@
-//! Findings about work queues that the nodes cannot serve as their groups ask, and about jobs that no worker has finished.
+//! Jobs can get stuck or lost without an error at any client. A *job* is a record in a work queue, which is the
+//! state of a share group for one partition. These rules of the health check report:
 //!
-//! A queue that only lacks workers is no finding. The verdict decides whether a node may be restarted, and one
-//! abandoned group must not prevent that for good. The doctor and an alert rule report such a queue.
+//! - queues that cannot read their records, cannot write their dead letters, or are full of unfinished records
+//! - *dead letters*: jobs that were given up, and wait for a person to retry or discard them
+//! - jobs that retention, a trim or compaction removed before a worker had finished them
+//! - records that the filters of share groups have skipped, and that stop `retention.finished`
+//!
+//! A queue that only lacks workers is not reported here. The health of the cluster decides whether a node may
+//! be restarted, and one abandoned share group must not prevent restarts forever. `tidelog doctor` and an alert
+//! rule report such a queue.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +50,7 @@ enum Problem {
 struct StuckSubscription<'a> {
     group: &'a str,
     channel: &'a Channel,
-    /// The dead-letter channel of the group, if that does not exist.
+    /// The dead-letter channel of the share group, if that does not exist.
     missing: Option<&'a str>,
     /// Whether dead records wait in a channel with `retention.finished`, which therefore keeps all later ones.
     holds_retention: bool,
@@ -51,7 +58,7 @@ struct StuckSubscription<'a> {
 }
 
 /// A number of records in the queues of one subscription.
-struct Counted<'a> {
+struct SubscriptionCount<'a> {
     group: &'a str,
     channel: &'a str,
     records: u64,
@@ -73,10 +80,10 @@ fn names<'a>(survey: &Survey<'a>, queue: QueueId) -> Option<(&'a str, &'a str)> 
 }
 
 /// The subscriptions that have such `records`, the one with the most first.
-fn having<'a>(survey: &'a Survey<'_>, records: impl Fn(&QueueTotals) -> u64) -> Vec<Counted<'a>> {
+fn having<'a>(survey: &'a Survey<'_>, records: impl Fn(&QueueTotals) -> u64) -> Vec<SubscriptionCount<'a>> {
     let all = survey.queues.iter().filter(|(_, totals)| records(totals) > 0).filter_map(|(queue, totals)| {
         let (group, channel) = names(survey, *queue)?;
-        Some(Counted { group, channel, records: records(totals), totals })
+        Some(SubscriptionCount { group, channel, records: records(totals), totals })
     });
     let mut all: Vec<_> = all.collect();
     all.sort_by_key(|one| Reverse(one.records));
@@ -84,7 +91,7 @@ fn having<'a>(survey: &'a Survey<'_>, records: impl Fn(&QueueTotals) -> u64) -> 
 }
 
 /// The subject of a summary with its verb, and the sum of the records.
-fn summed(all: &[Counted<'_>]) -> (String, u64) {
+fn summed(all: &[SubscriptionCount<'_>]) -> (String, u64) {
     let groups = Vec::from_iter(all.iter().map(|one| one.group).collect::<BTreeSet<_>>());
     let subject = match groups[..] {
         [only] => format!("share group {} has", quoted(only)),
@@ -106,7 +113,7 @@ fn dead_letters(survey: &Survey<'_>) -> Option<Finding> {
     ));
     let risk = "These jobs do not run until somebody retries them. A retry needs the record, or its copy in the dead-letter \
                 channel. Retention may remove both.";
-    let evidence = |Counted { group, channel, records, .. }: &Counted<'_>| {
+    let evidence = |SubscriptionCount { group, channel, records, .. }: &SubscriptionCount<'_>| {
         format!("share group {}: {} of {channel}", quoted(group), counted(*records, "dead letter"))
     };
     let summary = format!("{subject} {}", counted(sum, "dead letter"));
@@ -133,7 +140,7 @@ fn jobs_removed(survey: &Survey<'_>) -> Option<Finding> {
          notice ends 24 hours after the last removal.",
     );
     let risk = "Retention, a trim or compaction has removed these records before a worker had finished them. They do not run.";
-    let evidence = |Counted { group, channel, records, totals }: &Counted<'_>| {
+    let evidence = |SubscriptionCount { group, channel, records, totals }: &SubscriptionCount<'_>| {
         format!(
             "share group {}: up to {} of {channel} since its start or its last reset; the last one was counted {} ago",
             quoted(group),
@@ -176,7 +183,7 @@ fn unclaimed_records(survey: &Survey<'_>) -> Option<Finding> {
     let after = offset.plus(1);
     let next = person(format!(
         "See the record with `tidelog consume --partition {partition} --from {offset} --max 1 --headers {dashes}{channel}`. \
-         Create a new group for its header with `tidelog group configure NAME --set share.filter=HEADER=VALUE`, and start a \
+         Create a new share group for its header with `tidelog group configure NAME --set share.filter=HEADER=VALUE`, and start a \
          worker: it begins at the first record. If nobody needs this record or an earlier one, also not for a dead letter, run \
          `tidelog channel trim --partition {partition} --to {after} {dashes}{channel}`."
     ));

@@ -1,4 +1,6 @@
-//! Findings about raft groups: those without a leader, those with too few copies, and halted replicas.
+//! A raft group needs a leader to serve, and enough copies to survive the next failure. These rules of the
+//! health check report raft groups without a leader, raft groups with too few copies, and *halted* replicas,
+//! which have stopped taking part in their raft group because of an error.
 
 use std::collections::BTreeSet;
 
@@ -45,16 +47,16 @@ fn offline(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Finding> {
     Some(Finding { summary: format!("{} without a leader", subject(&found, groups)), ..found })
 }
 
-/// Whether a group commits nothing until a voter has caught up. A voter whose apply hangs still stores entries. So does one
-/// whose report is only late, if its leader has it in sync.
+/// Whether a raft group commits nothing until a voter has caught up. A voter whose apply hangs still stores
+/// entries. So does one whose report is only late, if its leader has it in sync.
 fn needs_lagging_voter(survey: &Survey<'_>, group: &GroupHealth) -> bool {
     let reasons = missing(survey, group);
-    let count = |reason: Missing| reasons.iter().filter(|(_, why)| *why == reason).count();
+    let count = |reason: VoterProblem| reasons.iter().filter(|(_, why)| *why == reason).count();
     let leader = survey.replicas(group.group).find(|(node, _)| Some(*node) == group.leader);
     let confirmed = leader.into_iter().flat_map(|(_, replica)| &replica.in_sync);
     let silent = confirmed.filter(|node| survey.presence(**node) == Presence::Silent).count();
-    let storing = group.in_sync.len() + count(Missing::ApplyHangs) + silent;
-    count(Missing::Behind) > 0 && storing * 2 <= group.voters.len()
+    let storing = group.in_sync.len() + count(VoterProblem::ApplyHangs) + silent;
+    count(VoterProblem::Behind) > 0 && storing * 2 <= group.voters.len()
 }
 
 fn no_majority_in_sync(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Finding> {
@@ -97,8 +99,8 @@ fn about(survey: &Survey<'_>, groups: &[&GroupHealth], draft: Finding) -> Option
             .catalogue
             .parent(group.group)
             .filter(|_| survey.catalogue.awaits_first_leader(group.group));
-        let split =
-            parent.map_or_else(String::new, |parent| format!(" since its split from group {}", parent.group));
+        let split = parent
+            .map_or_else(String::new, |parent| format!(" since its split from raft group {}", parent.group));
         format!("raft group {}: {leader}{split}, {voters}{}", group.group, reasons.collect::<String>())
     };
     (!groups.is_empty()).then(|| Finding {
@@ -116,7 +118,7 @@ fn down_since(survey: &Survey<'_>, node: NodeId) -> Option<TimestampMs> {
 
 /// Why a voter does not help its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Missing {
+enum VoterProblem {
     NoReport,
     /// It runs with a new data directory, and the old one may return.
     Empty,
@@ -127,7 +129,7 @@ enum Missing {
     Behind,
 }
 
-impl std::fmt::Display for Missing {
+impl std::fmt::Display for VoterProblem {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(match self {
             Self::NoReport => "does not answer",
@@ -140,7 +142,7 @@ impl std::fmt::Display for Missing {
     }
 }
 
-fn missing(survey: &Survey<'_>, group: &GroupHealth) -> Vec<(NodeId, Missing)> {
+fn missing(survey: &Survey<'_>, group: &GroupHealth) -> Vec<(NodeId, VoterProblem)> {
     let placement = survey.catalogue.group(group.group);
     let has_lost_vote = |node| {
         let voters =
@@ -152,17 +154,17 @@ fn missing(survey: &Survey<'_>, group: &GroupHealth) -> Vec<(NodeId, Missing)> {
     let why = |node: NodeId| {
         let replica = survey.replicas(group.group).find(|(at, _)| *at == node).map(|(_, replica)| replica);
         if has_lost_vote(node) || replica.is_some_and(|replica| replica.lost_state) {
-            Some(Missing::LostState)
+            Some(VoterProblem::LostState)
         } else if survey.directories.get(&node) == Some(&OtherDirectory::New) && replica.is_none() {
-            Some(Missing::Empty)
+            Some(VoterProblem::Empty)
         } else if !survey.reports.contains_key(&node) {
-            Some(Missing::NoReport)
+            Some(VoterProblem::NoReport)
         } else if replica.is_some_and(apply_hangs) {
-            Some(Missing::ApplyHangs)
+            Some(VoterProblem::ApplyHangs)
         } else if replica.is_some_and(|replica| replica.halted.is_some()) {
-            Some(Missing::Halted)
+            Some(VoterProblem::Halted)
         } else {
-            group.leader.map(|_| Missing::Behind)
+            group.leader.map(|_| VoterProblem::Behind)
         }
     };
     let others = group.voters.iter().filter(|node| !group.in_sync.contains(node));
@@ -171,31 +173,36 @@ fn missing(survey: &Survey<'_>, group: &GroupHealth) -> Vec<(NodeId, Missing)> {
 
 /// What brings a leader back to groups that have none.
 fn way_back(survey: &Survey<'_>, groups: &[&GroupHealth]) -> NextStep {
-    let lacks_majority = |reasons: &[Missing]| {
+    let lacks_majority = |reasons: &[VoterProblem]| {
         groups.iter().any(|group| {
             let out = missing(survey, group).into_iter().filter(|(_, why)| reasons.contains(why)).count();
             out * 2 >= group.voters.len()
         })
     };
-    if lacks_majority(&[Missing::LostState]) {
+    if lacks_majority(&[VoterProblem::LostState]) {
         person(
             "Too many voters have lost their state for an election. Keep all data directories, also retired ones: they \
              may have the newest records. Continue with the best replica: `tidelog cluster recover`, \
              see docs/operations/lost-quorum.md.",
         )
-    } else if lacks_majority(&[Missing::LostState, Missing::Empty]) {
+    } else if lacks_majority(&[VoterProblem::LostState, VoterProblem::Empty]) {
         person(
             "Too many voters are empty for an election, so waiting does not help. Mount their volumes. If these are \
              lost, keep all other disks, and see `tidelog cluster recover` in docs/operations/lost-quorum.md.",
         )
-    } else if lacks_majority(&[Missing::LostState, Missing::Empty, Missing::NoReport, Missing::Halted]) {
+    } else if lacks_majority(&[
+        VoterProblem::LostState,
+        VoterProblem::Empty,
+        VoterProblem::NoReport,
+        VoterProblem::Halted,
+    ]) {
         wait("the missing nodes run again. If their disks are lost, see docs/operations/lost-quorum.md")
     } else if lacks_majority(&[
-        Missing::LostState,
-        Missing::Empty,
-        Missing::NoReport,
-        Missing::Halted,
-        Missing::ApplyHangs,
+        VoterProblem::LostState,
+        VoterProblem::Empty,
+        VoterProblem::NoReport,
+        VoterProblem::Halted,
+        VoterProblem::ApplyHangs,
     ]) {
         wait("the nodes apply entries again. Check their disks")
     } else {
@@ -239,7 +246,7 @@ fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
         wait("the cluster has replaced it with a copy from the other replicas")
     } else {
         wait(
-            "its group has a leader again. Keep the data directory: it may have the only copy of some records",
+            "its raft group has a leader again. Keep the data directory: it may have the only copy of some records",
         )
     };
 
@@ -250,7 +257,7 @@ fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
         ),
         false => (
             format!("node {node} has stopped its replica of {}", named("raft group", &groups)),
-            "The replica neither votes nor takes records, so its group has one copy less.",
+            "The replica neither votes nor takes records, so its raft group has one copy less.",
         ),
     };
 

@@ -1,4 +1,7 @@
-//! Findings about what runs out: disks, certificates, limits, and the archive's lead over a disaster.
+//! An operator needs a warning before something runs out. These rules of the health check report disks that
+//! fill or keep failing, certificates that expire within 14 days, and limits that are at least 90% used. They
+//! also report what would endanger a restore: an archive that fails or lags, a failed test restore (a *drill*),
+//! and a scheduled backup that is unreadable or missing.
 
 use std::collections::BTreeMap;
 

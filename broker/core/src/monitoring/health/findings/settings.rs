@@ -1,6 +1,9 @@
-//! The findings about nodes that disagree about cluster settings or administrators, or cannot use the settings.
+//! All nodes should have the same administrators and the same *cluster settings*, which configure the archive,
+//! the OIDC provider and the schema registry. These rules of the health check report nodes that disagree, or
+//! that cannot use the settings.
 //!
-//! A node applies a change a moment after the others. So only the nodes with the newest revision are compared.
+//! A node may apply a change a moment after the others. So the rules compare only the nodes that have applied
+//! the newest revision of the settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 

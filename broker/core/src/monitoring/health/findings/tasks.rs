@@ -1,4 +1,6 @@
-//! Findings about threads and background tasks that make no progress.
+//! A node can answer requests while one of its threads or background tasks hangs. These rules of the health
+//! check report threads and tasks that make no progress. The cluster counts as unavailable if a raft group can
+//! no longer store entries on a majority because of that.
 
 use tidelog_messages::protocol::{Finding, FindingKind, GroupHealth, Level, NodeReport};
 use tidelog_node::runtime::BATCH_COMPACTION;

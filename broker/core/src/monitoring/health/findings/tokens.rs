@@ -1,4 +1,5 @@
-//! The finding about nodes that cannot refresh the keys of the OIDC provider.
+//! A node needs the current keys of the OIDC provider to verify tokens. This rule of the health check reports
+//! nodes that cannot refresh these keys.
 
 use tidelog_messages::protocol::{Finding, FindingKind, Level, StaleKeys};
 

@@ -1,7 +1,14 @@
-//! Findings about open transactions that hold readers of committed records back.
+//! An open transaction holds back all readers of committed records in its partitions. These rules of the health
+//! check report a transaction in these cases:
 //!
-//! No finding has a command that aborts. An application may still commit an old transaction, and may have promised its
-//! records to others. So only a person can decide to give them up.
+//! - It is more than a minute beyond its timeout, or older than 15 minutes.
+//! - A mirror has copied it from another cluster, and its end has not followed within 15 minutes.
+//! - A restore or a deleted mirror has left it open, and it is older than a minute.
+//!
+//! The advice names commands that abort, such as `tidelog transaction abort`. But they are always part of a
+//! task for a person to judge, and never a command to paste. An application may still commit an old
+//! transaction, and may have promised its records to others. So only a person can decide to give the records
+//! up.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,10 @@
-//! How many zones the cluster may lose, and the finding about groups that need one zone.
+//! A *zone* is a set of machines that can fail together, like a rack in Kafka. A cluster with zones should
+//! survive the loss of a zone. This module computes how many zones the cluster may lose, and reports raft
+//! groups that would lose their majority with one zone. It reports nothing with fewer than 3 zones or 3 voters,
+//! because no placement would help then.
 //!
-//! Both count the voters that the leaders report, never the intended ones. A node without a zone may be in any zone,
-//! so it is lost with each of them.
+//! The computation and the report count the voters that the leaders have reported, and not the voters that a
+//! move is going to create. A node without a zone may be in any zone, so it counts as lost with each zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,8 +78,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     };
     let ids: BTreeSet<_> = groups.iter().map(|group| group.group).collect();
     let summary = format!("{} may not survive the loss of a zone", named("raft group", &ids));
-    let risk =
-        "This loses no record. The loss of one zone can stop these groups, and lose their newest records.";
+    let risk = "This loses no record. The loss of one zone can stop these raft groups, and lose their newest records.";
     let nodes: Vec<NodeId> = catalogue.nodes().filter(|one| one.zone.is_none()).map(|one| one.node).collect();
     let level =
         if groups.iter().all(|group| is_too_large(catalogue, group)) { NOTICE } else { Level::Degraded };

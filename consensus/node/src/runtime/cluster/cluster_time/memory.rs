@@ -1,8 +1,10 @@
-//! What a node remembers about the time, in `DATA/time`. So a restart ends no doubt.
+//! A restart must not make a node trust a clock that has jumped. So the node stores what it knows about the
+//! time of the cluster in `DATA/time`.
 //!
-//! The nodes also tell each other their memories. A node that has lost the file learns from them.
+//! The nodes also send each other the content of this file. So a node that has lost the file learns from the
+//! other nodes.
 //!
-//! Not here: what follows from a memory (`super::rule`).
+//! Not here: how a node uses the content (`super::rule`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +23,7 @@ const CORRECTIONS_MAX: usize = 16;
 
 /// The file has a CRC-32C of the rest, the format in 2 bytes, and these fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::runtime) struct Memory {
+pub(in crate::runtime) struct TimeMemory {
     /// A time that the cluster has reached.
     pub(super) reached: Option<TimestampMs>,
     /// How far the clock of the node is ahead of that time after a jump. Otherwise 0.
@@ -45,7 +47,7 @@ pub(super) struct Corrections {
 }
 
 encode_struct! {
-    Memory { reached, jump_ms, doubted, corrections, confirmations }
+    TimeMemory { reached, jump_ms, doubted, corrections, confirmations }
     Corrections { steps: map CORRECTIONS_MAX, older_end, older_ms }
 }
 
@@ -103,7 +105,7 @@ impl Corrections {
     }
 }
 
-impl Memory {
+impl TimeMemory {
     /// Whether more has changed since `saved` than that time has passed.
     pub(in crate::runtime) fn has_news(&self, saved: &Self) -> bool {
         self.jump_ms.abs_diff(saved.jump_ms) > 1_000

@@ -1,18 +1,27 @@
-//! Whose clock counts. No I/O: the caller passes the clocks of this node and the answers of the others.
+//! Decides which clocks to believe, because any clock may be wrong or may jump. No I/O: the caller passes the
+//! clocks of this node and the answers of the other nodes.
 //!
-//! A majority contains a right clock. So the true time is at least the time that a majority has reached, and at most
-//! the time that a majority has not passed. The clocks *support* a time between these bounds, if one of them shows it.
+//! We assume that every majority of the nodes has a correct clock. So the true time is at least the time that
+//! a majority has reached (the lower bound), and at most the time that a majority has not passed (the upper
+//! bound). The clocks *support* a time between these bounds, if one clock shows that time.
 //!
-//! | the node | after a round of answers |
+//! For example, three clocks show 12:00, 12:00 and 18:00. Both bounds are 12:00, so the third clock has no
+//! effect.
+//!
+//! If all clocks have really changed, an operator can declare their time to be right. That is a
+//! *confirmation*, and the nodes count these confirmations.
+//!
+//! | the node | after a round of answers, the node |
 //! |---|---|
-//! | has a time that the clocks support | keeps it, and moves it into the bounds |
-//! | hears of such a time from another node | takes it. So a confirmation spreads, and a suspended machine catches up |
-//! | knows two such times that differ | doubts both, unless one has a later confirmation. A machine was suspended, and no majority says which |
+//! | has a time that the clocks support | keeps that time, and moves it into the bounds |
+//! | hears of a supported time from another node | takes that time. So an operator's confirmation spreads, and a suspended machine catches up |
+//! | knows two supported times that differ | doubts both, unless one time has a later confirmation. One of the machines was suspended, and no majority of the clocks says which |
 //! | has missed a confirmation, or hears of a node that has | takes the lower bound, if the clocks still show the confirmed time |
-//! | has or hears of another time | continues with that one: the clocks have jumped |
+//! | has or hears of a time that the clocks do not support | continues with that time: the clocks have jumped |
 //! | knows no time | takes the lower bound. That stays a guess while the bounds are wide, or a node remembers a jump |
 //!
-//! Each time is kept as an *origin*: its value in ms when the monotonic clock here was zero. So it does not age.
+//! Each time is kept as an *origin*: its value in ms when the monotonic clock of this node was zero. So a
+//! stored time need not be updated as time passes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +29,7 @@ use tidelog_engine::seeded;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{NodeId, TimestampMs};
 
-use super::memory::{Corrections, Memory};
+use super::memory::{Corrections, TimeMemory};
 
 /// The time lags by the delay of answers. So a stamp follows the own clock if that is up to this many ms later.
 const LAG_MS_MAX: i64 = 1_000;
@@ -84,7 +93,7 @@ pub(in crate::runtime) struct TimeReport {
     /// would count one of them twice.
     pub(super) time: TimestampMs,
     is_known: bool,
-    memory: Memory,
+    memory: TimeMemory,
 }
 
 encode_struct!(TimeReport { clock, time, is_known, memory });
@@ -121,7 +130,7 @@ impl Reading {
 /// The answers to one question to all nodes.
 #[derive(Clone, Debug)]
 pub(in crate::runtime) struct Round {
-    /// Those of the other nodes.
+    /// The answers of the other nodes.
     pub(in crate::runtime) readings: BTreeMap<NodeId, Reading>,
     /// The number of nodes, with this one.
     pub(in crate::runtime) nodes: usize,
@@ -214,7 +223,7 @@ pub(in crate::runtime) struct TimeState {
 }
 
 impl TimeState {
-    pub(super) fn new(memory: Memory, now: Moment) -> Self {
+    pub(super) fn new(memory: TimeMemory, now: Moment) -> Self {
         let mut state = Self {
             origin: 0,
             certainty: Certainty::Unknown,
@@ -249,13 +258,13 @@ impl TimeState {
         now.monotonic.saturating_sub(self.started) >= START_MS
     }
 
-    pub(in crate::runtime) fn memory(&self, now: Moment) -> Memory {
+    pub(in crate::runtime) fn memory(&self, now: Moment) -> TimeMemory {
         let known = match self.certainty {
             Certainty::Unknown | Certainty::LowerBound => self.remembered,
             Certainty::Agreed => Some((self.origin, 0)),
             Certainty::Jumped => Some((self.origin, now.own().saturating_sub(self.origin))),
         };
-        Memory {
+        TimeMemory {
             reached: known.map(|(origin, _)| now.time(origin)),
             jump_ms: known.map_or(0, |(_, jump_ms)| jump_ms),
             doubted: self.doubted.map(|origin| now.time(origin)),
@@ -433,7 +442,13 @@ impl TimeState {
         if self.is_unknown() {
             self.begin_doubt();
         }
-        self.for_stamping(now)
+
+        let stamp = self.for_stamping(now);
+        debug_assert!(
+            stamp <= now.time(self.origin.saturating_add(LAG_MS_MAX)),
+            "a wrong clock of this node moves no stamp far ahead of the time of the cluster"
+        );
+        stamp
     }
 
     pub(in crate::runtime) fn for_delivering(&self, now: Moment) -> Option<TimestampMs> {

@@ -16,12 +16,12 @@ struct Nodes {
     /// The error of each clock.
     errors: Vec<i64>,
     running: Vec<Option<TimeState>>,
-    saved: Vec<Memory>,
+    saved: Vec<TimeMemory>,
 }
 
 impl Nodes {
     fn agreed(count: usize) -> Self {
-        let (running, saved) = (0..count).map(|_| (None, Memory::default())).unzip();
+        let (running, saved) = (0..count).map(|_| (None, TimeMemory::default())).unzip();
         let mut nodes = Self { now: 1_000 * DAY, errors: vec![0; count], running, saved };
         nodes.restart(0..count, 0);
         nodes
@@ -287,13 +287,13 @@ fn slow_answers_do_not_put_the_time_back() {
 
 #[test]
 fn merged_corrections_keep_at_least_as_much() {
-    let mut memory = Memory::default();
+    let mut memory = TimeMemory::default();
     (1..100).for_each(|at| memory.corrections.add(TimestampMs(10 * at), 1));
     assert!(
         (1..100)
             .all(|at| memory.corrections.lowest_stamp(TimestampMs(10 * at)).get() <= 10 * at - (100 - at))
     );
-    assert_eq!(Memory::decode(&memory.encode()), Some(memory));
+    assert_eq!(TimeMemory::decode(&memory.encode()), Some(memory));
 }
 
 /// Regression: from the 17th step on, the time between two steps counted as skipped. So a small step each night ended
@@ -324,7 +324,7 @@ fn two_nodes_with_different_times_remove_nothing_until_a_clock_or_an_operator_de
         let mut nodes = Nodes::agreed(3);
         let mut suspended = Nodes::agreed(1);
         suspended.errors[0] = -2 * DAY;
-        suspended.saved[0] = Memory::default();
+        suspended.saved[0] = TimeMemory::default();
         suspended.restart(0..1, 0);
         nodes.errors[1] = -2 * DAY;
         nodes.running[1] = suspended.running[0].take();
@@ -348,7 +348,7 @@ fn only_new_records_of_the_current_leader_can_show_that_its_time_is_behind() {
     let log = crate::runtime::one_log::LOG;
     let (context, _) = encode(Command::Append { log, append_time, batch: bytes::Bytes::new() });
     for (term, commit, is_proof) in [(2, 7, false), (3, 6, false), (2, 6, true)] {
-        let time = ClusterTime::new(clock.clone(), Memory::default());
+        let time = ClusterTime::new(clock.clone(), TimeMemory::default());
         let alone = Round { readings: [].into(), nodes: 1, is_current: true };
         let now = time.lock().1;
         time.lock().0.update(&alone, now);
@@ -366,7 +366,7 @@ fn only_new_records_of_the_current_leader_can_show_that_its_time_is_behind() {
 fn format_2_bytes_never_change() {
     let mut corrections = Corrections::default();
     corrections.add(TimestampMs(4), 5);
-    let memory = Memory {
+    let memory = TimeMemory {
         reached: Some(TimestampMs(1)),
         jump_ms: 2,
         doubted: Some(TimestampMs(3)),
@@ -379,7 +379,7 @@ fn format_2_bytes_never_change() {
     for at in 0..bytes.len() {
         let mut changed = *bytes;
         changed[at] ^= 4;
-        assert_eq!((Memory::decode(&changed), Memory::decode(&bytes[..at])), (None, None));
+        assert_eq!((TimeMemory::decode(&changed), TimeMemory::decode(&bytes[..at])), (None, None));
     }
 
     let now = Moment { wall: 9, monotonic: 0 };

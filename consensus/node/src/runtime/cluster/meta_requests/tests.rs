@@ -61,7 +61,7 @@ fn invalid_requests_are_refused() {
         Question::CatalogueIndex,
         Question::View([GroupId(0), GroupId(7)].into()),
         Question::Relay(MetaCommand::MintProducer),
-        Question::Broker(Opaque(Bytes::from_static(b"request"))),
+        Question::Broker(OpaqueBytes(Bytes::from_static(b"request"))),
         Question::Runs((GroupId(7), ReplicaId(9))),
         Question::MayReplace((GroupId(7), ReplicaId(9))),
     ] {

@@ -1,7 +1,9 @@
-//! Steps that fail at each attempt. Their task wakes regularly, but makes no progress.
+//! A task whose step fails at each attempt wakes regularly, so it misses no deadline, but it makes no
+//! progress. This module finds such series of failures.
 //!
-//! A task reports each attempt of a step whose failure no other finding shows. One success ends a series of failures.
-//! A series is not shown once its next attempt is overdue, because its log may be deleted or have another leader.
+//! A task reports each attempt of a step whose failure the health report would not show otherwise. One
+//! success ends a series of failures. A series is not shown once its next attempt is overdue, because its log
+//! may be deleted or have another leader.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -10,7 +12,7 @@ use std::time::Duration;
 use tidelog_messages::protocol::EVENT_TEXT_BYTES_MAX;
 use tidelog_state::cluster::events::one_line;
 
-use super::{StallCause, Watched, locked};
+use super::{StallCause, WatchedTask};
 
 /// The task that fails because of what a client has sent, and not because of the node.
 pub const BATCH_COMPACTION: &str = "compaction of a batch";
@@ -78,16 +80,16 @@ impl Failures {
 
 /// Tells the watchdog of the calling task how an attempt has ended. `subject` tells the steps of one `task` apart.
 pub fn note_attempt(task: &'static str, subject: impl Display, error: Option<impl Display>) {
-    let Some(current) = Watched::current() else { return };
+    let Some(current) = WatchedTask::current() else { return };
     let watchdog = &current.watchdog;
     if let Some(error) = error {
         let now = watchdog.clock.now();
         let error = one_line(&format!("{subject}: {error}"), EVENT_TEXT_BYTES_MAX);
-        locked(&watchdog.known).failures.add(task, subject.to_string(), error, now);
+        watchdog.known.lock().failures.add(task, subject.to_string(), error, now);
         return;
     }
 
-    let mut known = locked(&watchdog.known);
+    let mut known = watchdog.known.lock();
     if let Some(all) = known.failures.0.get_mut(task).filter(|all| !all.is_empty()) {
         all.remove(&subject.to_string());
     }

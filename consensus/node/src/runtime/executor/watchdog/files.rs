@@ -1,4 +1,5 @@
-//! A storage that tells the watchdog when each file operation of a watched task begins and ends.
+//! A file operation on a broken disk may never return. This wrapper of the storage tells the watchdog when
+//! each file operation of a watched task begins and ends.
 
 use std::io;
 use std::ops::Range;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use tidelog_engine::storage::{DirEntry, DirectoryLock, File, FileFacts, OpenMode, Position, Storage};
 
 use super::failures::note_attempt;
-use super::{State, Watchdog, Watched};
+use super::{TaskState, Watchdog, WatchedTask};
 
 impl Watchdog {
     /// Returns `inner`, whose operations are signs of progress of their callers.
@@ -18,10 +19,10 @@ impl Watchdog {
 }
 
 pub(super) fn during<T>(action: &'static str, operation: impl FnOnce() -> T) -> T {
-    let Some(caller) = Watched::current() else { return operation() };
-    caller.sign(State::InFile(action));
+    let Some(caller) = WatchedTask::current() else { return operation() };
+    caller.sign(TaskState::InFile(action));
     let result = operation();
-    caller.sign(State::Runs);
+    caller.sign(TaskState::Runs);
     result
 }
 

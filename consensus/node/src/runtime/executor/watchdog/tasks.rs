@@ -1,12 +1,13 @@
-//! An executor that shows the watchdog its threads, its blocking work, and whatever a watched task starts.
+//! The watchdog can watch only the work that it knows. This wrapper of the executor registers all threads,
+//! all blocking work, and every task that a watched task starts.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Kind, Pace, Progress, Watchdog, Watched, locked, name_task};
+use super::{Kind, Pace, Progress, Watchdog, WatchedTask, name_task};
 use crate::runtime::executor::{Executor, Job, NextStep, NodeThread};
-use crate::runtime::fatal::Fatal;
+use crate::runtime::fatal::FatalHook;
 
 impl Watchdog {
     /// Returns `inner` with this watchdog.
@@ -24,7 +25,7 @@ impl Watchdog {
         let watchdog = Arc::clone(self);
         let task = Box::pin(task);
         Box::pin(async move {
-            if Watched::current().is_some() {
+            if WatchedTask::current().is_some() {
                 name_task(name, pace);
                 task.await;
             } else {
@@ -34,7 +35,7 @@ impl Watchdog {
     }
 }
 
-fn polled(watched: Arc<Watched>, mut job: Job) -> Job {
+fn polled(watched: Arc<WatchedTask>, mut job: Job) -> Job {
     Box::pin(std::future::poll_fn(move |context| watched.run(|| job.as_mut().poll(context))))
 }
 
@@ -46,9 +47,9 @@ struct WatchedExecutor {
 
 impl WatchedExecutor {
     /// New work of the calling task. Threads have none: they spawn only to pass answers on, for each append.
-    fn work_of_caller(&self) -> Option<Arc<Watched>> {
-        let caller = Watched::current()?;
-        let Progress { name, kind, .. } = *locked(&caller.progress);
+    fn work_of_caller(&self) -> Option<Arc<WatchedTask>> {
+        let caller = WatchedTask::current()?;
+        let Progress { name, kind, .. } = *caller.progress.lock();
         let owner = match kind {
             Kind::Thread => return None,
             Kind::Task(_) => Some(Arc::clone(&caller.progress)),
@@ -72,15 +73,20 @@ impl Executor for WatchedExecutor {
         self.inner.spawn_blocking(polled(watched, work));
     }
 
-    fn spawn_thread(&self, name: &'static str, inner: Box<dyn NodeThread>, fatal: &Fatal) -> io::Result<Job> {
+    fn spawn_thread(
+        &self,
+        name: &'static str,
+        inner: Box<dyn NodeThread>,
+        fatal: &FatalHook,
+    ) -> io::Result<Job> {
         let watched = self.watchdog.add(name, Kind::Thread, None);
         self.inner.spawn_thread(name, Box::new(WatchedThread { inner, watched }), fatal)
     }
 
     fn sleep(&self, time: Duration) -> Job {
-        if let Some(caller) = Watched::current() {
+        if let Some(caller) = WatchedTask::current() {
             let until = self.watchdog.clock.now().saturating_add(time);
-            let mut progress = locked(&caller.progress);
+            let mut progress = caller.progress.lock();
             progress.sleeps_until = progress.sleeps_until.max(until);
         }
         self.inner.sleep(time)
@@ -93,13 +99,13 @@ impl Executor for WatchedExecutor {
 
 struct WatchedThread {
     inner: Box<dyn NodeThread>,
-    watched: Arc<Watched>,
+    watched: Arc<WatchedTask>,
 }
 
 impl NodeThread for WatchedThread {
     fn step(&mut self) -> NextStep {
         let next = self.watched.run(|| self.inner.step());
-        let mut progress = locked(&self.watched.progress);
+        let mut progress = self.watched.progress.lock();
         progress.sleeps_until = progress.last_sign.saturating_add(match next {
             NextStep::Now => Duration::ZERO,
             NextStep::Within(time) => time,

@@ -16,7 +16,7 @@ struct TestClock(Mutex<Duration>);
 
 impl Clock for TestClock {
     fn now(&self) -> Duration {
-        *locked(&self.0)
+        *self.0.lock()
     }
 
     fn wall(&self) -> TimestampMs {
@@ -39,7 +39,7 @@ impl World {
     }
 
     fn stalls_after(&self, time: Duration) -> Vec<(&'static str, StallCause)> {
-        *locked(&self.clock.0) += time;
+        *self.clock.0.lock() += time;
         self.watchdog.stalls().into_iter().map(|stall| (stall.task, stall.cause)).collect()
     }
 }

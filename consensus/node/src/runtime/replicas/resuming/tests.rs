@@ -22,7 +22,7 @@ fn a_replica_halted_by_its_disk_is_restarted_with_growing_pauses() {
     let switch = HaltReason::InstallUnfinished { group: GROUP, index: RaftIndex(9) };
     for reason in [switch, outside(Remedy::Restart)] {
         let statuses = stopped(reason);
-        let mut stopped = Stopped::default();
+        let mut stopped = HaltedReplicas::default();
         let tries: Vec<u64> = (0..400)
             .filter(|second| !stopped.due(&statuses, Duration::from_secs(*second)).is_empty())
             .collect();
@@ -35,11 +35,14 @@ fn a_replica_halted_by_its_disk_is_restarted_with_growing_pauses() {
 #[test]
 fn a_replica_halted_by_a_bug_is_restarted_once() {
     let statuses = stopped(outside(Remedy::RestartOnce));
-    let mut stopped = Stopped::default();
+    let mut stopped = HaltedReplicas::default();
     let helped: Vec<_> =
         (0..1_000).flat_map(|second| stopped.due(&statuses, Duration::from_secs(second))).collect();
-    assert_eq!(helped.first(), Some(&(GROUP, ReplicaId(7), Help::Restart)));
-    assert!(helped.len() > 5 && helped[1..].iter().all(|(.., help)| *help == Help::Replace), "{helped:?}");
+    assert_eq!(helped.first(), Some(&(GROUP, ReplicaId(7), HaltAction::Restart)));
+    assert!(
+        helped.len() > 5 && helped[1..].iter().all(|(.., help)| *help == HaltAction::Replace),
+        "{helped:?}"
+    );
 }
 
 /// Regression: if staged files were missing when a snapshot was installed, the replica stayed halted
@@ -50,7 +53,7 @@ fn a_replica_that_a_restart_cannot_help_is_not_restarted() {
     let conflict = HaltReason::CommittedConflict { group: GROUP, sent: entry, held: entry };
     for reason in [conflict, outside(Remedy::Replace)] {
         let statuses = stopped(reason);
-        let mut stopped = Stopped::default();
+        let mut stopped = HaltedReplicas::default();
         assert!((0..400).all(|second| stopped.due(&statuses, Duration::from_secs(second)).is_empty()));
     }
 }

@@ -20,7 +20,7 @@ use super::super::directory::engine_options;
 use super::*;
 use crate::Node;
 use crate::runtime::NodeHandle;
-use crate::runtime::config::{GivenUp, Start};
+use crate::runtime::config::{DiscardedState, Start};
 use crate::runtime::one_node::{TIMEOUT, config, serves};
 
 const GROUP: GroupId = GroupId(1);
@@ -202,7 +202,7 @@ async fn where_one_replica_is_forgotten_none_runs() {
 #[test]
 fn every_sight_meets_exactly_one_row_and_every_row_has_its_scenario() {
     for part in [Part::Whole, Part::OneGroup] {
-        for seen in [Seen::Read, Seen::Damaged, Seen::Unreadable, Seen::Refused] {
+        for seen in [ReadOutcome::Read, ReadOutcome::Damaged, ReadOutcome::Unreadable, ReadOutcome::Refused] {
             let rows = TABLE.iter().filter(|row| row.holds(part, seen)).count();
             assert_eq!(rows, 1, "{part:?}, {seen:?}");
         }
@@ -277,7 +277,7 @@ async fn a_release_without_volumes_does_not_begin_an_empty_raft_log() {
     let dir = config.data_dir.join("raft");
     let policy = Arc::new(tidelog_consensus::raft_log::AbortOnSyncFailure);
     let opened = (config.open_raft_log)(config.storage, &dir, config.tuning.raft_log, policy);
-    assert_eq!(opened.err().map(|error| Seen::of(&error)), Some(Seen::Refused));
+    assert_eq!(opened.err().map(|error| ReadOutcome::of(&error)), Some(ReadOutcome::Refused));
 }
 
 #[tokio::test]
@@ -294,7 +294,7 @@ async fn a_damaged_raft_log_on_a_volume_is_quarantined_there_and_recovered() {
 #[tokio::test]
 async fn a_node_that_joins_again_gives_up_its_raft_log_and_keeps_the_volume() {
     let (dir, config) = served_with_volume().await;
-    let start = Start::Rejoin { given_up: GivenUp::Promises };
+    let start = Start::Rejoin { given_up: DiscardedState::Promises };
     let config = NodeConfig { start, incarnation: Incarnation(2), ..config };
     let node = Node::start(config).await.unwrap();
     assert_eq!(node.identity().incarnation, Incarnation(2));

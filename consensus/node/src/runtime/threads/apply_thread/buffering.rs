@@ -1,8 +1,11 @@
-//! When logs keep small frames in a write buffer, so that many of them share one write call.
+//! One write call for each small frame (a batch as it is stored in a segment) is expensive on a busy node.
+//! This module decides when logs collect small frames in a write buffer, so that many frames share one call.
 //!
-//! 1. Every [`INTERVAL`], apply writes all buffers. So a file lacks only the last moments, also after a kill.
-//! 2. Logs get new buffers only if the node was busy in the last interval. Other nodes would save nothing.
-//! 3. Apply writes the buffers of a group before anything else uses its files: a checkpoint, a backup, or a repair.
+//! 1. Every [`INTERVAL`], apply writes all buffers. So a file lacks only the last moments, even after a kill.
+//! 2. Logs get new buffers only if the node was busy in the last interval. A node that is not busy would save
+//!    nothing.
+//! 3. Apply writes the buffers of a raft group before anything else uses its files: a checkpoint, a backup,
+//!    or a repair.
 //! 4. A stop and a fatal error end all buffers.
 //!
 //! Not here: the buffer itself, and why it is safe (`tidelog_engine::log`).
@@ -22,14 +25,14 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Measures how busy apply is.
 #[derive(Debug, Default)]
-pub(super) struct Buffering {
+pub(super) struct ApplyRateMeter {
     limits: WriteBuffers,
     /// When the interval began, and the entries that were applied in it. Each append of a bundle counts as one.
     since: Duration,
     entries: usize,
 }
 
-impl Buffering {
+impl ApplyRateMeter {
     pub(super) const fn new(limits: WriteBuffers, now: Duration) -> Self {
         Self { limits, since: now, entries: 0 }
     }
@@ -53,7 +56,7 @@ impl ApplyThread {
         let Some(logs) = self.state.buffering.next_interval(self.clock.now()) else { return };
         self.machines.allow_write_buffers(logs);
         let mut buffered = Vec::new();
-        let mut worst = Flushed::Done;
+        let mut worst = FlushOutcome::Done;
         for (group, _) in self.machines.all_applied() {
             if self.machines.has_buffers(group) {
                 buffered.push((group, ()));
@@ -68,7 +71,7 @@ impl ApplyThread {
             |this, group, error| worst = worst.max(this.flushed(group, error)),
         );
 
-        if worst == Flushed::NotYet {
+        if worst == FlushOutcome::NotYet {
             // Only checkpoints free the space of removed records, and they need these frames.
             self.checkpointer.send(CheckpointerInput::MakeSpace).unwrap_or_default();
         } else {
@@ -85,30 +88,30 @@ impl ApplyThread {
     }
 
     /// Writes the buffers of `group`. Halts its replica if the disk fails.
-    pub(super) fn flush_buffers(&mut self, group: GroupId) -> Flushed {
+    pub(super) fn flush_buffers(&mut self, group: GroupId) -> FlushOutcome {
         let error = self.machines.flush_buffers(group).err();
         self.flushed(group, error)
     }
 
-    fn flushed(&mut self, group: GroupId, error: Option<ApplyError>) -> Flushed {
+    fn flushed(&mut self, group: GroupId, error: Option<ApplyError>) -> FlushOutcome {
         let transient = error.as_ref().filter(|error| error.is_transient());
         note_attempt("write buffers", format_args!("raft group {group}"), transient);
         match error {
-            Some(error) if error.is_transient() => return Flushed::NotYet,
+            Some(error) if error.is_transient() => return FlushOutcome::NotYet,
             Some(error) => {
                 self.halt(group, &error.into());
                 self.drop_stalled(group);
             }
-            None if self.machines.is_within_bundle(group) => return Flushed::NotYet,
+            None if self.machines.is_within_bundle(group) => return FlushOutcome::NotYet,
             None => {}
         }
-        Flushed::Done
+        FlushOutcome::Done
     }
 }
 
 /// What became of the buffers of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Flushed {
+pub(super) enum FlushOutcome {
     /// They are written, or the replica is halted.
     Done,
     /// One of them, or the rest of a bundle, waits for disk space or a file descriptor. The group takes no checkpoint meanwhile.

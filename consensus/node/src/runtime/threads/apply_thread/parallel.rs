@@ -1,20 +1,24 @@
-//! Applies the entries of several data groups at the same time.
+//! One thread cannot apply the entries of a busy node fast enough. So apply works on several data groups at
+//! the same time.
 //!
-//! 1. Apply collects the tasks that follow each other in its queue, and joins those of one group.
-//! 2. It lends the machine of each group to one job of the [pool](crate::runtime::threads::pool).
-//! 3. Whenever a job ends, it takes the machine back, and answers the proposers.
-//! 4. It takes the next input only after all jobs have ended.
+//! 1. Apply collects the tasks (runs of committed entries) that follow each other in its queue, and joins the
+//!    tasks of each raft group.
+//! 2. Apply lends the state machine of each group to one job of the [pool](crate::runtime::threads::pool).
+//! 3. Whenever a job ends, apply takes the machine back, and answers the proposers.
+//! 4. Apply takes the next input only after all jobs have ended.
 //!
-//! **Why it is safe.** An outcome depends only on the entries of its group, and a job owns that machine. Checkpoints,
-//! snapshots and frames that are written ahead never meet a running job. The meta group is applied before the jobs begin.
+//! **Why it is safe.** An outcome depends only on the entries of its group, and a job owns that machine.
+//! Checkpoints, snapshots and the writes of large batches before their commit never overlap a running job,
+//! because of step 4. The meta group (the raft group that replicates the cluster's metadata) is applied
+//! before the jobs begin.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::core::{ApplyTask, Committed};
+use tidelog_consensus::core::{ApplyTask, CommittedEntry};
 use tidelog_state::machine::Machines;
 use tidelog_wire::ids::GroupId;
 
-use super::{ApplyThread, Executed};
+use super::{ApplyThread, ExecutedTask};
 
 /// An entry counts as this many bytes of work, besides its data.
 const ENTRY_BYTES: usize = 2 << 10;
@@ -27,7 +31,7 @@ impl ApplyThread {
         }
 
         let is_worth_it = self.shared_bytes(tasks) >= self.state.parallel.bytes_min.max(1);
-        let mut joined: BTreeMap<GroupId, Vec<Committed>> = BTreeMap::new();
+        let mut joined: BTreeMap<GroupId, Vec<CommittedEntry>> = BTreeMap::new();
         for task in tasks.drain(..) {
             self.published.set_apply_began(self.clock.now());
             if is_worth_it && self.may_lend(task.group) {
@@ -40,7 +44,9 @@ impl ApplyThread {
         let is_observed = self.observer.is_some();
         self.in_parallel(
             joined.into_iter().collect(),
-            move |machines, group, entries| Executed::by(machines, ApplyTask { group, entries }, is_observed),
+            move |machines, group, entries| {
+                ExecutedTask::by(machines, ApplyTask { group, entries }, is_observed)
+            },
             Self::report,
         );
     }
@@ -67,6 +73,11 @@ impl ApplyThread {
         work: impl Fn(&mut Machines, GroupId, I) -> T + Copy + Send + 'static,
         mut done: impl FnMut(&mut Self, GroupId, T),
     ) {
+        debug_assert!(
+            inputs.iter().map(|(group, _)| *group).collect::<BTreeSet<_>>().len() == inputs.len(),
+            "at most one job has the state machine of a raft group"
+        );
+
         let Some(pool) = self.pool.as_ref().filter(|_| inputs.len() > 1) else {
             for (group, input) in inputs {
                 let result = work(&mut self.machines, group, input);

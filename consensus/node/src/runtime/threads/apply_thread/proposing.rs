@@ -1,6 +1,8 @@
-//! The commands that apply proposes itself, for the groups that this node leads.
+//! Some commands come from no client. They open and close logs as the catalogue (the cluster's replicated
+//! metadata) intends, expire producers, or free disk space. Apply proposes these commands itself, for the
+//! raft groups that this node leads.
 //!
-//! Each of them can be repeated, and is repeated until it has an effect. So apply never waits for an answer.
+//! Each command can be repeated, and is repeated until it has an effect. So apply never waits for an answer.
 
 use std::time::Duration;
 

@@ -1,11 +1,13 @@
-//! Frees the disk space of removed records in groups that get no more entries.
+//! Frees the disk space of removed records in raft groups that get no more entries.
 //!
 //! A removed segment stays on disk until neither of the two kept checkpoints names it, and each checkpoint
-//! needs a new entry. An idle group has none. Neither has a group whose disks are full, which would then never
-//! accept appends again. So the leader proposes two entries that only request a checkpoint.
+//! needs a new entry. An idle group gets no new entries. Neither does a group whose disks are full, and that
+//! group would then never accept appends again. So the leader proposes two entries that only request a
+//! checkpoint.
 //!
-//! Every replica counts them, so a new leader continues. A replica that lags may apply both before it takes one
-//! checkpoint. It gets more entries if its disk becomes full (`crate::maintenance::full_groups`).
+//! Every replica counts these entries, so a new leader continues. A replica that lags may apply both before
+//! it takes one checkpoint. That replica gets more entries if its disk becomes full
+//! (`crate::maintenance::full_groups`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -21,7 +21,7 @@ use super::super::waiters::Reply;
 use super::buffering::INTERVAL;
 use super::*;
 use crate::runtime::config::NodeTuning;
-use crate::runtime::fatal::Fatal;
+use crate::runtime::fatal::FatalHook;
 use crate::runtime::one_log::{
     GROUP, LOG, append, append_by, append_of, batch, committed, machines_with_a_batch,
 };
@@ -59,11 +59,11 @@ impl World {
         let (asking, checkpointer) = unbounded();
         let thread = ApplyThread {
             machines,
-            mailbox: Arc::new(ApplyBox::new()),
+            mailbox: Arc::new(ApplyQueue::new()),
             raft: Arc::clone(&raft),
             checkpointer: asking,
             waiters: Arc::new(Waiters::default()),
-            published: Arc::new(Published::new(
+            published: Arc::new(PublishedState::new(
                 Arc::new(Catalogue::genesis(&[GROUP], &[NodeId(0)])),
                 Vec::new(),
             )),
@@ -84,7 +84,7 @@ impl World {
     /// Applies an entry that was proposed here, and returns the proposer's answer.
     fn apply_proposed(&mut self, index: u64) -> oneshot::Receiver<Vec<Option<Reply>>> {
         let (token, told) = self.thread.waiters.enter(1, None);
-        let entries = vec![Committed { token: Some(token), ..append(index) }];
+        let entries = vec![CommittedEntry { token: Some(token), ..append(index) }];
         self.thread.take(ApplyInput::Apply(ApplyTask { group: GROUP, entries }));
         told
     }
@@ -165,7 +165,7 @@ fn a_group_continues_by_itself_once_a_full_disk_has_free_space() {
 }
 
 /// An entry with a batch of 4 KiB for each of `logs`.
-fn bundle(index: u64, logs: &[LogId]) -> Committed {
+fn bundle(index: u64, logs: &[LogId]) -> CommittedEntry {
     let batch = batch(&[7; 4_000], None);
     let batch_bytes = u32::try_from(batch.len()).unwrap();
     let append =
@@ -275,9 +275,9 @@ fn a_group_whose_checkpoint_breaks_an_invariant_is_halted() {
     assert!(world.thread.machines.checkpoint_job(GROUP, durable).is_none());
 }
 
-fn offered() -> InstallSnapshot {
+fn offered() -> SnapshotInstallation {
     let mark = InstallMark { index: RaftIndex(9), term: tidelog_wire::ids::Term(2), digest: 1 };
-    InstallSnapshot { group: GROUP, mark, hard_state: raft::eraftpb::HardState::default() }
+    SnapshotInstallation { group: GROUP, mark, hard_state: raft::eraftpb::HardState::default() }
 }
 
 /// Regression: the apply thread itself installed the files of a snapshot. For a group with a
@@ -351,7 +351,7 @@ fn a_checkpoint_is_taken_as_soon_as_another_node_votes() {
     let mut world = World::new();
     let due = |world: &mut World, index: u64, replicas: &[u64]| {
         let replicas = replicas.iter().map(|id| (ReplicaId(*id), NodeId(id - 1))).collect();
-        let changes = Committed { members: Some(Members::of_voters(replicas)), ..append(index) };
+        let changes = CommittedEntry { members: Some(Members::of_voters(replicas)), ..append(index) };
         world.thread.take(ApplyInput::Apply(ApplyTask { group: GROUP, entries: vec![changes] }));
         world.thread.checkpoint();
         world.kept().iter().filter(|input| matches!(input, CheckpointerInput::Checkpoint(_))).count()
@@ -425,7 +425,7 @@ fn a_restarted_replica_of_the_meta_group_shows_its_catalogue() {
     let thread = &mut world.thread;
     thread.published.catalogue.send_replace(Arc::new(Catalogue::genesis(&[], &[])));
     let (done, opened) = oneshot::channel();
-    thread.take(ApplyInput::Open(Opening { group: GroupId::META, is_halted: false, pin: None }, done));
+    thread.take(ApplyInput::Open(OpenRequest { group: GroupId::META, is_halted: false, pin: None }, done));
     assert!(opened.blocking_recv().unwrap().is_ok());
     assert_eq!(**thread.published.catalogue.borrow(), *thread.machines.catalogue());
     assert!(thread.machines.catalogue().group(GROUP).is_some());
@@ -513,7 +513,7 @@ fn a_group_whose_buffer_cannot_be_written_is_halted_once() {
 fn after_a_fatal_error_or_a_stop_the_files_have_all_frames_and_get_each_further_one() {
     let ends: [fn(&mut World); 2] = [
         |world| {
-            let fatal = Fatal::new(|_| {});
+            let fatal = FatalHook::new(|_| {});
             fatal.writes_buffers_of(&world.engine);
             fatal.end("the raft log has failed");
         },

@@ -25,8 +25,8 @@ fn fatal_messages(disk: &SimDisk, engine: Arc<Engine>, inputs: Vec<CheckpointerI
     let ended: Arc<Mutex<Vec<String>>> = Arc::default();
     let says = Arc::clone(&ended);
     let (asking, asked) = crossbeam_channel::unbounded();
-    let fatal = Fatal::new(move |message| says.lock().unwrap().push(message.to_owned()));
-    let apply = Arc::new(ApplyBox::new());
+    let fatal = FatalHook::new(move |message| says.lock().unwrap().push(message.to_owned()));
+    let apply = Arc::new(ApplyQueue::new());
     let wiring = SnapshotWiring {
         inbox: Arc::new(Inbox::new(executor())),
         apply: Arc::clone(&apply),
@@ -48,7 +48,7 @@ fn fatal_messages(disk: &SimDisk, engine: Arc<Engine>, inputs: Vec<CheckpointerI
         metrics: Arc::new(NodeMetrics::default()),
         clock: Arc::new(SystemClock::default()),
         fatal,
-        measured: Measured { scarce_bytes: Some(1 << 20), ..Measured::default() },
+        measured: DiskMeasurements { scarce_bytes: Some(1 << 20), ..DiskMeasurements::default() },
     };
 
     inputs.into_iter().for_each(|input| asking.send(input).unwrap());

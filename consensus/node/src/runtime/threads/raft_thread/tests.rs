@@ -1,7 +1,7 @@
 use std::sync::Mutex;
 
 use raft::eraftpb::Message;
-use tidelog_consensus::core::{ExportRequest, FetchSnapshot, Lane};
+use tidelog_consensus::core::{ExportRequest, Lane, SnapshotFetch};
 use tidelog_state::outcome::Outcome;
 use tidelog_testkit::eventually_async;
 use tidelog_wire::ids::NodeId;
@@ -32,7 +32,7 @@ impl Peers for Order {
         self.note("notice");
     }
 
-    fn fetch(&self, _fetch: FetchSnapshot) {}
+    fn fetch(&self, _fetch: SnapshotFetch) {}
 
     fn abandon(&self, _group: GroupId) {}
 
@@ -53,13 +53,13 @@ async fn answers_leave_before_commit_notices() {
         tokio::spawn(next).await.unwrap().unwrap();
     });
     let message = Message { msg_type: MessageType::MsgAppend, ..Message::default() };
-    let notice = Outgoing { to: NodeId(1), lane: Lane::Append, group: GroupId(1), message };
+    let notice = OutgoingMessage { to: NodeId(1), lane: Lane::Append, group: GroupId(1), message };
 
     assert!(is_notice(&notice));
     let peers: Arc<dyn Peers> = Arc::<Order>::clone(&order);
     after(
         &TokioExecutor::current(),
-        Rest { apply: None, last: Some(Last { writer: None, notices: vec![notice], peers }) },
+        DeferredWork { apply: None, last: Some(FinalWork { writer: None, notices: vec![notice], peers }) },
     );
     answered.await.unwrap();
     eventually_async("the answer and the notice", async || order.0.lock().unwrap().len() >= 2).await;
@@ -99,8 +99,8 @@ async fn requests_that_the_network_reads_a_moment_later_join_their_burst() {
 /// forever.
 #[test]
 fn the_log_writer_is_woken_although_the_runtime_ends() {
-    let (writer, inputs) = ToWriter::new();
-    writer.put(WriterInput::Persist(tidelog_consensus::core::Persist {
+    let (writer, inputs) = WriterSender::new();
+    writer.put(WriterInput::Persist(tidelog_consensus::core::PersistTask {
         ahead: Vec::new(),
         number: 1,
         writes: Vec::new(),
@@ -113,7 +113,10 @@ fn the_log_writer_is_woken_although_the_runtime_ends() {
     let entered = runtime.enter();
     after(
         &TokioExecutor::current(),
-        Rest { apply: None, last: Some(Last { writer: Some(writer), notices: Vec::new(), peers }) },
+        DeferredWork {
+            apply: None,
+            last: Some(FinalWork { writer: Some(writer), notices: Vec::new(), peers }),
+        },
     );
     drop(entered);
     assert!(!inputs.is_woken(), "no task has run");

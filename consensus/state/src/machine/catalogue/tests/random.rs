@@ -14,7 +14,7 @@ fn any_change_of_nodes_and_groups() -> impl Strategy<Value = MetaCommand> {
     let group = (0_u64..7).prop_map(GroupId);
     let id = (0_u64..4).prop_map(NodeId);
     let replica = (1_u64..20).prop_map(ReplicaId);
-    let want = prop_oneof![Just(Want::Voter), Just(Want::Learner), Just(Want::Gone)];
+    let want = prop_oneof![Just(WantedRole::Voter), Just(WantedRole::Learner), Just(WantedRole::Gone)];
     let replicas = prop::collection::vec(replica.clone(), 0..4);
     prop_oneof![
         (0_u128..4).prop_map(|incarnation| {

@@ -33,7 +33,7 @@ async fn one_user_gets_half_of_the_budget_and_all_users_get_no_more_than_all() {
     let first = eve.take(4 * MIB, true).await;
     let second = waiting(&eve_again, MIB).await;
     let owner = Some(Principal::User("eve".to_owned()));
-    assert_eq!(node.at_limit(), Some(InUse { owner, used: 5 << 20, max: 4 << 20 }));
+    assert_eq!(node.at_limit(), Some(LimitUsage { owner, used: 5 << 20, max: 4 << 20 }));
 
     let other = at_once(bob.take(4 * MIB, true)).await.expect("the queue of another user is not in the way");
     let third = waiting(&carol, MIB).await;
@@ -108,7 +108,11 @@ async fn a_smaller_request_overtakes_but_no_request_starves() {
 
 /// The reason and the seconds after which `holder` is closed, while its request of 4 MiB receives
 /// `rate` bytes each second. `None` if it is still open after 100 s.
-async fn closed(holder: &ConnectionRequests, share: &RequestShare, rate: usize) -> Option<(Stalled, u64)> {
+async fn closed(
+    holder: &ConnectionRequests,
+    share: &RequestShare,
+    rate: usize,
+) -> Option<(StallReason, u64)> {
     let started = Instant::now();
     let mut stalled = Box::pin(holder.stalled(STALL));
     for second in 0..100 {
@@ -123,7 +127,7 @@ async fn closed(holder: &ConnectionRequests, share: &RequestShare, rate: usize) 
 /// Story: a byte now and then kept an unfinished request in memory without end.
 #[tokio::test(start_paused = true)]
 async fn a_trickling_holder_is_closed_and_sooner_if_its_memory_is_wanted() {
-    let incomplete = |seconds| Some((Stalled::Incomplete, seconds));
+    let incomplete = |seconds| Some((StallReason::Incomplete, seconds));
     for (rate, waiter, expected) in [
         (1, None, incomplete(31)),
         (1, Some("eve"), incomplete(4)),
@@ -154,7 +158,7 @@ async fn a_complete_request_is_given_up_only_if_its_memory_is_wanted() {
     share.note_missing(0);
     assert!(timeout(10 * STALL, holder.stalled(STALL)).await.is_err());
     let _queued = waiting(&carol, MIB).await;
-    assert_eq!(timeout(STALL, holder.stalled(STALL)).await, Ok(Stalled::Unanswered));
+    assert_eq!(timeout(STALL, holder.stalled(STALL)).await, Ok(StallReason::Unanswered));
 }
 
 /// Story: two users without any right took the whole budget, and all producers waited.
@@ -170,7 +174,7 @@ async fn clients_that_may_not_write_have_shares_of_one_small_part() {
 
     let _half = at_once(bob.take(4 * MIB, true)).await.unwrap();
     let _rest = at_once(carol.take(2 * MIB, true)).await.unwrap();
-    assert_eq!(closed(&eve, &held, 1).await, Some((Stalled::Incomplete, 4)));
+    assert_eq!(closed(&eve, &held, 1).await, Some((StallReason::Incomplete, 4)));
     drop(held);
     assert!(at_once(fetch).await.is_some());
 }
@@ -182,6 +186,6 @@ async fn the_wait_for_memory_ends() {
     let [holder, late] = [(); 2].map(|()| connection(&node, "shop"));
     let _half = holder.take(4 * MIB, true).await;
     let started = Instant::now();
-    assert_eq!(late.take_in_time(MIB, true, STALL).await.err(), Some(Stalled::Waiting));
+    assert_eq!(late.take_in_time(MIB, true, STALL).await.err(), Some(StallReason::Waiting));
     assert_eq!((started.elapsed().as_secs(), node.state().waiting.len()), (90, 0));
 }

@@ -32,7 +32,7 @@ impl World {
         let open = Command::OpenLogs { logs: vec![OpenLog::first(OTHER_LOG, 1 << 20)] };
         let entries = vec![committed(2, open), committed(3, append_to(OTHER_LOG))];
         world.thread.apply(ApplyTask { group: OTHER, entries });
-        let fatal = Fatal::new(|message| panic!("{message}"));
+        let fatal = FatalHook::new(|message| panic!("{message}"));
         world.thread.pool = Pool::start(2, executor().as_ref(), &fatal).unwrap();
         world.thread.state.parallel.bytes_min = 0;
         world
