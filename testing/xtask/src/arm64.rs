@@ -12,13 +12,15 @@ use crate::programs::{Failure, Program, Result, Workspace};
 use crate::steps;
 
 const TARGET: &str = "aarch64-unknown-linux-gnu";
-/// With the folder of the C library that Debian's cross compiler links.
-const EMULATOR: &str = "qemu-aarch64 -L /usr/aarch64-linux-gnu";
+/// A common server processor, and the folder of the C library that Debian's cross compiler links.
+const EMULATOR: &str = "qemu-aarch64 -cpu neoverse-n1 -L /usr/aarch64-linux-gnu";
 
 /// Passes `arguments` to `tidelog demo`.
 pub(crate) fn run(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
     ensure_standard_library(workspace)?;
-    let build = steps::demo_build().arguments(["--target", TARGET]);
+    // Without optimization, emulated nodes are so slow that their connections time out.
+    let build =
+        steps::demo_build().arguments(["--target", TARGET]).variable("CARGO_PROFILE_DEV_OPT_LEVEL", "1");
     workspace
         .run(&build.variable("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc"))?;
     let programs = workspace.target.join(TARGET).join("debug");
