@@ -300,9 +300,7 @@ impl Machines {
     pub fn note_damage(&mut self, group: GroupId) {
         let Some(state) = self.groups.get_mut(&group) else { return };
         let Machine::Logs(machine) = &state.machine else { return };
-        let mut damage = machine.all_logs();
-        damage.retain(|_, ranges| !ranges.is_empty());
-        let has_changed = std::mem::replace(&mut state.damage, damage) != state.damage;
+        let has_changed = std::mem::replace(&mut state.damage, machine.damage()) != state.damage;
         if has_changed && state.applied == state.checkpointed {
             self.distrust_checkpoints(group);
         }

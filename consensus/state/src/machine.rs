@@ -53,7 +53,7 @@ use crate::logs::{Append, LogCommand};
 use crate::outcome::{Outcome, Refusal};
 use crate::versions::{self, OWNERS_VERSION};
 pub use catalogue::Catalogue;
-use data::{ClosedLogs, DataMachine, with_damage};
+use data::{DamagedRanges, DataMachine, with_damage};
 pub use error::ApplyError;
 use error::contain;
 pub use readers::LogReaders;
@@ -72,7 +72,9 @@ pub struct Machines {
     pub(crate) catalogue: Arc<Catalogue>,
     readers: LogReaders,
     /// The logs of closed machines.
-    closed_logs: BTreeMap<GroupId, ClosedLogs>,
+    closed_logs: BTreeMap<GroupId, Vec<LogId>>,
+    /// The damage that closed machines knew, until its log opens again. After a split, another group opens it.
+    closed_damage: DamagedRanges,
     /// The newest apply version that this node takes part in.
     known: u16,
 }
@@ -105,7 +107,7 @@ pub(crate) struct GroupMachine {
     /// The newest checkpoint on disk.
     pub(crate) checkpointed: EntryId,
     /// The damaged logs when the last checkpoint was due.
-    pub(crate) damage: ClosedLogs,
+    pub(crate) damage: DamagedRanges,
     pub(crate) has_stopped: bool,
     pub(crate) machine: Machine,
 }
@@ -131,6 +133,7 @@ impl Machines {
             groups: BTreeMap::new(),
             catalogue,
             closed_logs: BTreeMap::new(),
+            closed_damage: DamagedRanges::new(),
             known: versions::TEST_APPLY_VERSION,
         };
 
@@ -156,16 +159,17 @@ impl Machines {
         }
         if let Some(GroupMachine { machine: Machine::Logs(logs), .. }) = self.groups.remove(&group) {
             self.closed_logs.insert(group, logs.all_logs());
+            self.closed_damage.extend(logs.damage());
         }
     }
 
     /// The logs of a closed machine. If nothing replaces them, the caller must remove them.
     #[must_use]
     pub fn closed_logs(&self, group: GroupId) -> Vec<LogId> {
-        self.closed_logs.get(&group).into_iter().flat_map(BTreeMap::keys).copied().collect()
+        self.closed_logs.get(&group).cloned().unwrap_or_default()
     }
 
-    /// Closes a group and keeps its files, as if the group had never been opened.
+    /// Closes a group and keeps its files: the next [`Machines::reopen`] deletes no log of the closed machine.
     pub fn forget(&mut self, group: GroupId) {
         self.close(group);
         self.closed_logs.remove(&group);
@@ -176,8 +180,8 @@ impl Machines {
 
     /// Restores a group's machine from its newest checkpoint, at a start or after
     /// [`Machines::close`]. Deletes the files of logs that the closed machine had and the
-    /// checkpoint does not: they were deleted in between. Keeps the damaged ranges that the closed
-    /// machine knew, unless they were repaired.
+    /// checkpoint does not: they were deleted in between. Keeps the damaged ranges that any closed
+    /// machine knew of its logs, unless they were repaired.
     ///
     /// # Errors
     /// The errors of [`Machines::open`]. The group then has no machine.
@@ -189,12 +193,13 @@ impl Machines {
                 .load_checkpoint(group)
                 .map_err(|source| ApplyError::Checkpoint { group, source })?
                 .ok_or(ApplyError::NoCheckpoint { group })?;
-            let closed = self.closed_logs.get(&group).cloned().unwrap_or_default();
+            let closed = self.closed_logs(group);
             let covered = loaded.newest.applied;
-            let mut machine = self.restore(with_damage(loaded.newest, &closed))?;
+            let mut machine = self.restore(with_damage(loaded.newest, &self.closed_damage))?;
             debug_assert_eq!(machine.applied, covered, "apply continues exactly behind the checkpoint");
             if let Machine::Logs(logs) = &mut machine.machine {
                 logs.remove_missing(&closed)?;
+                self.closed_damage.retain(|log, _| !logs.is_open(*log));
             }
 
             self.closed_logs.remove(&group);
@@ -234,7 +239,7 @@ impl Machines {
             restored_from,
             reconfigured: applied.index,
             checkpointed: applied,
-            damage: ClosedLogs::new(),
+            damage: DamagedRanges::new(),
             has_stopped: false,
             machine,
         })
@@ -254,6 +259,7 @@ impl Machines {
             catalogue: Arc::clone(&self.catalogue),
             readers: self.readers.clone(),
             closed_logs: BTreeMap::new(),
+            closed_damage: DamagedRanges::new(),
             known: self.known,
         }
     }

@@ -49,13 +49,13 @@ use super::error::ApplyError;
 use super::readers::LogReaders;
 use crate::outcome::{Outcome, Refusal};
 
-/// The logs of a closed machine, each with the ranges that it knew to be damaged on this node.
-pub(super) type ClosedLogs = BTreeMap<LogId, Vec<Range<Offset>>>;
+/// The logs that are damaged on this node, each with its damaged ranges.
+pub(super) type DamagedRanges = BTreeMap<LogId, Vec<Range<Offset>>>;
 
 /// Adds the damaged ranges that a closed machine knew to the checkpoint from which it is restored. That
 /// checkpoint may be older than the damage, or come from another node. What it does not cover is
 /// written again from the raft log.
-pub(super) fn with_damage(mut checkpoint: Checkpoint, closed: &ClosedLogs) -> Checkpoint {
+pub(super) fn with_damage(mut checkpoint: Checkpoint, closed: &DamagedRanges) -> Checkpoint {
     for log in &mut checkpoint.logs {
         let end = log.state.end;
         let known = closed.get(&log.log).into_iter().flatten();
@@ -458,14 +458,20 @@ impl DataMachine {
 
     /// All logs that may have files here: open logs, and closed ones whose files are not deleted
     /// yet.
-    pub(crate) fn all_logs(&self) -> ClosedLogs {
+    pub(super) fn all_logs(&self) -> Vec<LogId> {
+        let all: BTreeSet<LogId> = self.leaving.iter().chain(self.logs.keys()).copied().collect();
+        all.into_iter().collect()
+    }
+
+    /// The damage of the open logs.
+    pub(crate) fn damage(&self) -> DamagedRanges {
         let open = self.logs.iter().map(|(log, opened)| (*log, opened.writer.file_damage()));
-        self.leaving.iter().map(|log| (*log, Vec::new())).chain(open).collect()
+        open.filter(|(_, ranges)| !ranges.is_empty()).collect()
     }
 
     /// Deletes the files of those `logs` that are not open here.
-    pub(super) fn remove_missing(&mut self, logs: &ClosedLogs) -> Result<(), ApplyError> {
-        self.leaving.extend(logs.keys().filter(|log| !self.logs.contains_key(log)));
+    pub(super) fn remove_missing(&mut self, logs: &[LogId]) -> Result<(), ApplyError> {
+        self.leaving.extend(logs.iter().filter(|log| !self.logs.contains_key(log)));
         self.remove_closed()
     }
 

@@ -362,10 +362,9 @@ fn a_reopened_group_still_knows_the_damage_that_no_checkpoint_lists() {
     assert_eq!(world.reader(1).damage(), known);
     world.machines.forget(DATA_GROUP);
     world.machines.reopen(DATA_GROUP).unwrap();
-    assert_eq!(world.reader(1).damage(), [], "only the closed machine knew it");
+    assert_eq!(world.reader(1).damage(), known, "a halted replica keeps the same files");
 
     // The file is replaced while the group is closed.
-    world.reader(1).verify(Offset(0), 1).unwrap();
     world.machines.close(DATA_GROUP);
     world.disk.flip_bit(first, Position(200), 3).unwrap();
     world.machines.reopen(DATA_GROUP).unwrap();

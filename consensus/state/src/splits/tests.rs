@@ -1,6 +1,9 @@
 //! Splits in a data group and in the catalogue.
 
+use std::path::Path;
+
 use tidelog_consensus::core::ApplyTask;
+use tidelog_engine::storage::Position;
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_wire::ids::{Generation, Offset};
 use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
@@ -75,6 +78,35 @@ fn a_parent_never_touches_a_log_that_it_has_given_away() {
     world.machines.engine.remove_log_of(DATA_GROUP, log(2)).unwrap();
     assert_eq!(world.reader(2).read(Offset::ZERO, 1 << 20).unwrap().next, Offset(3));
     assert!(matches!(world.apply(plain(1, 1, 5)), Outcome::Appended { .. }));
+}
+
+/// Regression: a follower found damage, and then got snapshots of the parent and of the child, which used
+/// the damaged file in place. Only the parent's closed machine knew the damage, so the child forgot it.
+#[test]
+fn a_child_that_comes_with_a_snapshot_knows_the_damage_that_its_parent_has_found() {
+    let mut leader = World::with_logs(2);
+    let mut follower = World::with_logs(2);
+    for world in [&mut leader, &mut follower] {
+        for _ in 0..8 {
+            world.apply(plain(2, 40, 1));
+        }
+        world.checkpoint();
+    }
+    split_and_restart(&mut leader);
+
+    let first = Path::new("/data/logs/2/0/00000000000000000000.seg");
+    follower.disk.flip_bit(first, Position(200), 3).unwrap();
+    follower.reader(2).verify(Offset(0), 1).unwrap();
+
+    follower.machines.close(DATA_GROUP);
+    for group in [CHILD, DATA_GROUP] {
+        let snapshot = leader.machines.unsynced_checkpoint(group).unwrap();
+        follower.machines.engine.adopt_checkpoint(&snapshot).unwrap();
+    }
+
+    follower.machines.reopen(DATA_GROUP).unwrap();
+    follower.machines.reopen(CHILD).unwrap();
+    assert_eq!(follower.reader(2).damage(), [Offset(0)..Offset(40)]);
 }
 
 #[test]
