@@ -272,6 +272,10 @@ impl ApplyThread {
                 }
                 self.state.reconcile_due = true;
             }
+            // The group was closed during the checkpoint. The core may run another replica of it by now.
+            ApplyInput::Checkpointed(DurableCheckpoint { group, .. }, _)
+            | ApplyInput::CheckpointFailed(group, _)
+                if !self.state.pacer.is_running(group) => {}
             ApplyInput::Checkpointed(done, spare_bytes) => self.checkpointed(&done, spare_bytes),
             ApplyInput::CheckpointFailed(group, bug) => {
                 if let Some(error) = bug {

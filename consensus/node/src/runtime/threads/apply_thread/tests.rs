@@ -267,12 +267,34 @@ fn a_snapshot_waits_for_the_checkpoint_that_is_being_written() {
 fn a_group_whose_checkpoint_breaks_an_invariant_is_halted() {
     let mut world = World::new();
     let bug = ApplyError::Panicked { group: GROUP };
+    world.thread.state.pacer.began(GROUP);
     world.thread.take(ApplyInput::CheckpointFailed(GROUP, Some(Box::new(bug))));
     let told = world.told();
     let [Input::Halt { group: GROUP, reason }] = told.as_slice() else { panic!("{told:?}") };
     assert!(!reason.lost_state() && reason.to_string().contains("E1272"), "{reason}");
     let durable = tidelog_consensus::core::EntryId::default();
     assert!(world.thread.machines.checkpoint_job(GROUP, durable).is_none());
+}
+
+/// Regression: a replica was replaced while its checkpoint was being written, and its successor got the
+/// result. The successor then counted entries as covered that none of its own checkpoints had. Or it was
+/// halted for a broken invariant of its predecessor.
+#[test]
+fn the_checkpoint_of_a_closed_replica_does_not_reach_its_successor() {
+    let results: [fn(CheckpointJob) -> ApplyInput; 2] = [
+        |job| ApplyInput::Checkpointed(job.run().unwrap(), 0),
+        |_| ApplyInput::CheckpointFailed(GROUP, Some(Box::new(ApplyError::Panicked { group: GROUP }))),
+    ];
+    for result_of in results {
+        let mut world = World::new();
+        world.set_halted(false);
+        let running = world.renew().unwrap();
+        world.thread.take(ApplyInput::Close(GROUP, oneshot::channel().0));
+
+        world.thread.take(result_of(*running));
+        let told = world.told();
+        assert!(told.is_empty(), "{told:?}");
+    }
 }
 
 fn offered() -> SnapshotInstallation {
