@@ -1,13 +1,13 @@
 //! An object store in a directory, which may be on a network file system. Each object is a file.
 //!
 //! A directory lacks guarantees that an object store gives, so this module adds them:
-//! - **No reader sees half of an object.** An object is written to `<name>.tmp`, synced and renamed.
+//! - **No reader sees half of an object.** An object is written to a `.tmp` file, synced and renamed.
 //! - **Two processes may write the same object at once.** The name of a piece or a checkpoint determines its
 //!   content, so both write the same bytes to the same positions of the same file. Neither process can damage
 //!   the work of the other, and the next writer continues with a file that a crash left. The loser of the
-//!   race finds that the object already has its final name. This does not hold for the manifests of two
-//!   differently compacted copies of a segment, which have one name. A reader detects a mixture of the two by
-//!   its digest.
+//!   race finds that the object already has its final name. But the manifests of two differently
+//!   compacted copies of a segment have one name. So the temporary name of a `.json` object contains the
+//!   digest of its content, and the last rename wins.
 //! - **Names are durable.** Every directory on the path is synced after a write or a removal, and also after
 //!   a read or a listing. The reason is that a writer may have died before it synced the name of an object,
 //!   and a node removes its own copy of a segment that it finds here.
@@ -35,11 +35,15 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::digest::Digest;
 use crate::objects::{ObjectError, ObjectFuture, ObjectInfo, Objects};
 use binding::Binding;
 
 /// Suffix of an object that is being written.
 const UNFINISHED: &str = ".tmp";
+
+/// Suffix of the objects whose name does not determine their content: manifests and coverage reports.
+const REPLACEABLE: &str = ".json";
 
 /// Attempts to store an object while another process removes it or its directory.
 const TRIES: usize = 5;
@@ -72,7 +76,7 @@ impl Directory {
 
     fn store(&self, name: &str, content: &[u8]) -> io::Result<()> {
         let path = self.root.join(name);
-        let unfinished = self.root.join(format!("{name}{UNFINISHED}"));
+        let unfinished = self.root.join(unfinished_name(name, content));
         for _ in 0..TRIES {
             create_dir_durably(self.storage.as_ref(), &self.root, parent(&path))?;
             match self.write(&unfinished, &path, content) {
@@ -229,6 +233,15 @@ impl Directory {
             return ObjectError::Denied { object, said };
         }
         ObjectError::Unavailable { object, said }
+    }
+}
+
+/// The temporary name of an object. Only writers of the same content share it.
+fn unfinished_name(name: &str, content: &[u8]) -> String {
+    if name.ends_with(REPLACEABLE) {
+        format!("{name}.{}{UNFINISHED}", Digest::of(content).half())
+    } else {
+        format!("{name}{UNFINISHED}")
     }
 }
 

@@ -1,6 +1,6 @@
 //! Power cuts and leftovers in a directory of objects.
 
-use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, SimDisk};
 
 use super::*;
 
@@ -70,20 +70,41 @@ fn a_removed_object_stays_removed_after_a_power_cut() {
 fn two_writers_of_one_object_do_not_disturb_each_other() {
     let disk = formatted(1);
     let one = directory(&disk);
-    let unfinished = PathBuf::from("/archive/cluster/logs/7/3/segment.json.tmp");
+    let piece = "cluster/pieces/7/3/segment/0000-digest";
+    let unfinished = one.root.join(format!("{piece}.tmp"));
     disk.create_dir(parent(&unfinished)).unwrap();
 
     // The other writer has written half of the object, and stays alive with an open file.
     let other = disk.open(&unfinished, OpenMode::CreateNew).unwrap();
     other.write_at(Position::ZERO, &[&CONTENT[..20]]).unwrap();
     assert!(one.files("").unwrap().is_empty(), "an unfinished object is not listed");
-    one.store(NAME, CONTENT).unwrap();
+    one.store(piece, CONTENT).unwrap();
 
     // It continues in what is now the finished object.
     other.write_at(Position(20), &[&CONTENT[20..]]).unwrap();
     other.truncate(wide(CONTENT.len())).unwrap();
-    assert_eq!(disk.rename(&unfinished, &one.root.join(NAME)).unwrap_err().kind(), ErrorKind::NotFound);
-    assert_eq!(read(&one, NAME), CONTENT);
+    assert_eq!(disk.rename(&unfinished, &one.root.join(piece)).unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(read(&one, piece), CONTENT);
+}
+
+/// Regression: two nodes stored different manifests of one segment through the same temporary file. The
+/// slower node wrote into the manifest that the other had already finished and read back.
+#[test]
+fn a_slow_writer_of_other_content_does_not_change_a_finished_manifest() {
+    let disk = formatted(1);
+    let compacted = b"of a compacted copy";
+
+    // The slow writer has opened its temporary file, and has not written yet.
+    disk.inject(Fault::next(Operation::Rename, Failure::Io));
+    directory(&disk).store(NAME, compacted).unwrap_err();
+    let slow = disk.open(&disk.files()[0], OpenMode::ReadWrite).unwrap();
+    slow.truncate(0).unwrap();
+
+    let fast = directory(&disk);
+    fast.store(NAME, CONTENT).unwrap();
+    slow.write_at(Position::ZERO, &[compacted.as_slice()]).unwrap();
+    assert_eq!(read(&fast, NAME), CONTENT);
+    assert_eq!(fast.files("").unwrap().len(), 1, "an unfinished manifest is not listed");
 }
 
 #[test]
