@@ -155,7 +155,7 @@ pub enum CompactionStep {
         written: u64,
     },
     /// The next segment cannot be replaced yet: a snapshot needs it, or a checkpoint does not have it as a
-    /// sealed one. Or it has records of an open transaction.
+    /// sealed one. Or it has records of an open transaction. Or the log has not reached the goal.
     Waiting,
     /// This run has ended. [`LogReader::compacted`] shows what it has reached.
     Done,

@@ -287,6 +287,25 @@ fn a_pinned_segment_and_one_of_an_older_checkpoint_stay() {
     assert!(replica.files().len() == files.len() && replica.files() != files);
 }
 
+/// Regression: if the newest segment was sealed, a run toward a goal beyond the log end read that segment again
+/// and again. Each step reported more work, so the caller never stopped.
+#[test]
+fn a_run_waits_for_a_goal_beyond_the_log_end() {
+    let (disk, state) = written();
+    let mut replica = Replica::on(disk, &state);
+    let newest = replica.reader().compactable_end(state.end);
+    replica.writer.end_segment(newest).unwrap();
+    make_checkpoint(&replica.engine, LAST + 1, &replica.writer);
+    let sealed = make_checkpoint(&replica.engine, LAST + 2, &replica.writer);
+    assert_eq!(sealed.sealed_end(), state.end);
+
+    let goal = CompactionGoal { keys: state.end.plus(1), tombstones: Offset::ZERO };
+    let mut run = Compaction::new(replica.reader(), goal, Offset::ZERO, KEYS_MAX).unwrap();
+    let mut steps = (0..1_000).map(|_| run.step(1 << 20).unwrap());
+    let last = steps.find(|step| !matches!(step, CompactionStep::Working { .. }));
+    assert_eq!(last, Some(CompactionStep::Waiting));
+}
+
 /// The log was compacted up to its start, in the middle of a segment. And tombstones that were due below the
 /// start were never counted as removed.
 #[test]

@@ -33,12 +33,13 @@ pub(super) struct Frames {
 }
 
 impl Frames {
-    /// Begins with the segment that contains `at`. `None` if a checkpoint does not have it as a sealed one.
+    /// Begins with the segment that contains `at`. `None` if the log has not reached `at`, or if a checkpoint
+    /// does not have the segment as a sealed one.
     pub(super) fn begin(shared: &SharedLog, at: Offset) -> Result<Option<Self>, CompactionError> {
         let (segment, end) = {
             let mut view = shared.view();
             shared.not_ended(&view)?;
-            (view.segment_for(at), view.next_base(at))
+            (view.segment_for(at).filter(|_| at < view.end), view.next_base(at))
         };
         let sealed_end = shared.core.retention.sealed_end(shared.id);
         let Some(segment) = segment.filter(|_| sealed_end.is_some_and(|sealed| end <= sealed)) else {
