@@ -354,7 +354,11 @@ impl ClassicGroup {
         }
 
         // A static member stays until its session ends, so that a restart costs no rebalance.
-        self.members.retain(|_, member| member.joining.is_some() || member.instance_id.is_some());
+        let missing =
+            self.members.extract_if(.., |_, member| member.joining.is_none() && member.instance_id.is_none());
+        for (id, _) in missing {
+            self.unsaved.note(&id);
+        }
         if self.members.is_empty() {
             return self.enter(GroupEvent::Emptied);
         }

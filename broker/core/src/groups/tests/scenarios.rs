@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_messages::kafka::{ErrorCode, JoinGroupResponse};
+use tidelog_state::groups::Membership;
 
-use super::{LIMITS, fail_over, join, sender};
+use super::{LIMITS, fail_over, join, save, sender};
 use crate::groups::classic::ClassicGroup;
 use crate::groups::group::Group;
 use crate::groups::messages::{Answers, JoinRequest, Reply, Sender, SyncRequest, Ticket, not_joined};
@@ -247,6 +248,37 @@ fn the_next_coordinator_completes_a_rebalance() {
     let mut group = fail_over(Group::Classic(group), ms(1_000));
     group.classic().unwrap().sync(ms(1_000), 2, sync(sender("a", None), 1, &[("a", "01")]), &mut out);
     assert_eq!(synced(&mut out), [(2, Ok("01".into()))]);
+}
+
+/// Regression: a join phase timed out before any member had joined, and a static member remained. The coordinator
+/// removed the dynamic members, but did not save that. So the next coordinator accepted their commits again.
+#[test]
+fn a_member_that_misses_the_join_phase_stays_removed_after_a_failover() {
+    let mut group = Group::Classic(stable());
+    let mut stored = Membership::default();
+    let mut out = Answers::new();
+    let a = sender("a", None);
+    let b = sender("b", Some("host-b"));
+    group.classic().unwrap().join(ms(1_000), 5, join(sender("", None), "c"), &mut out);
+    group.classic().unwrap().leave(ms(1_000), &[sender("c", None)], &mut out);
+    save(&mut group, &mut stored);
+
+    // Both members keep their sessions for the whole rebalance timeout, and do not join.
+    let first = group.classic().unwrap();
+    for second in 1..=30 {
+        for member in [&a, &b] {
+            assert_eq!(first.heartbeat(ms(second * 1_000), member, 1), Err(ErrorCode::REBALANCE_IN_PROGRESS));
+        }
+    }
+
+    first.advance(ms(31_000), &mut out);
+    assert_eq!(first.check_commit(ms(31_000), &a, 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
+    save(&mut group, &mut stored);
+
+    let mut group = Group::load(LIMITS, ms(32_000), &stored).unwrap();
+    let next = group.classic().unwrap();
+    assert_eq!(next.check_commit(ms(32_000), &a, 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
+    assert_eq!(next.check_commit(ms(32_000), &b, 1), Ok(()));
 }
 
 #[test]
