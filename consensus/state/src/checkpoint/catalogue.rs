@@ -349,6 +349,11 @@ impl Catalogue {
             self.scheduled_backups = from.get("scheduled_backups")?;
         }
 
+        if !self.has_minted_subscriptions() {
+            let problem = "negative, or not above the number of each subscription";
+            return Err(MalformedField { field: "next_producer", problem });
+        }
+
         // The field that knows the generations of audit logs comes after the channels.
         if self.channels.keys().chain(self.ended.keys()).any(|generation| !self.was_minted(*generation)) {
             return Err(MalformedField {

@@ -4,8 +4,8 @@
 //! checkpoints of one node.
 //!
 //! The entries after these checkpoints are lost, and they may have assigned ids that clients and other nodes
-//! still use. So the recovery raises the counters of channels, producers, raft groups, replicas and audit
-//! records by 2^30, far above the values that can have been used.
+//! still use. So the recovery raises the counters of channels, producers, raft groups, replicas, mirrors and
+//! audit records by 2^30, far above the values that can have been used.
 //!
 //! Only raft groups without other surviving voters get this node as their only voter. Raft groups on other
 //! nodes continue, and report their members again. The recovered catalogue may not know all their replicas,

@@ -303,7 +303,8 @@ impl Catalogue {
 
         debug_assert!(
             settings.set == self.cluster_settings.set
-                || settings.revision > self.cluster_settings.revision && settings.trial.is_none(),
+                || settings.revision == self.cluster_settings.revision.saturating_add(1)
+                    && settings.trial.is_none(),
             "new values raise the revision, and end the trial"
         );
         self.cluster_settings = settings.into();

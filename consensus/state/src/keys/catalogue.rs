@@ -358,10 +358,7 @@ impl Catalogue {
         let known = state.logs.entry(log.partition).or_insert(report);
         // A log that has lost its mark in an unsafe recovery takes all its records for plain.
         *known = LogKey { key: report.key, plain_end: known.plain_end.min(report.plain_end) };
-        debug_assert!(
-            count(state.logs.len()) <= partitions,
-            "only the partitions of a channel report its key"
-        );
+        debug_assert!(log.partition.get() < partitions, "only the partitions of a channel report its key");
         state.is_enforced |= count(state.logs.len()) == partitions;
     }
 

@@ -5,7 +5,7 @@ use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_tls::scram;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::fields::Field;
-use tidelog_wire::ids::{ChannelUuid, ClusterId, Generation, Offset, TimestampMs};
+use tidelog_wire::ids::{ChannelUuid, ClusterId, Generation, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::keys::{KeyId, MasterKeyId, WrappedKey};
 
 use super::*;
@@ -213,4 +213,24 @@ fn the_bytes_of_keys_in_checkpoints_never_change() {
         bytes.starts_with(&[8, 0]) && bytes.ends_with(include_bytes!("../../testdata/format-2/key-mark.bin"))
     );
     assert_eq!(DataState::decode(&bytes), Ok(state));
+}
+
+/// Regression: a forged checkpoint had the report of a partition that its channel lacks. The next report failed
+/// a debug assertion.
+#[test]
+fn a_checkpoint_with_the_report_of_an_unknown_partition_fails_no_assertion() {
+    let mut world = World::new(1);
+    create(&mut world);
+    change(&mut world, KeyChange::Use { master: OLD, revision: 0 });
+    change(&mut world, add(1, wrapped(10, OLD)));
+
+    let mut forged = Catalogue::clone(&world.machines.catalogue());
+    let unknown = LogId { generation: ORDERS, partition: Partition(1) };
+    let key = LogKey { key: KeyId(10), plain_end: Offset(3) };
+    forged.channels.get_mut(&ORDERS).unwrap().groups.extend_from_within(..);
+    forged.apply(MetaCommand::ChangeKeys(KeyChange::Report(vec![(unknown, key)])));
+    forged.channels.get_mut(&ORDERS).unwrap().groups.truncate(1);
+
+    let mut catalogue = Catalogue::decode(&forged.encode()).unwrap();
+    assert_eq!(catalogue.apply(MetaCommand::ChangeKeys(report(10))), Outcome::Noted);
 }

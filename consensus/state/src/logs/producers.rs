@@ -401,7 +401,11 @@ impl Field for ProducersOfOwner {
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
         let plain = ProducerTable::read_list(from, field, OWNED_PRODUCERS_MAX)?;
-        Ok(Self { plain, transactional: ProducerTable::read_list(from, field, OWNED_PRODUCERS_MAX)? })
+        let transactional = ProducerTable::read_list(from, field, OWNED_PRODUCERS_MAX)?;
+        if plain.last_batches().any(|(id, ..)| transactional.contains(id)) {
+            return Err(MalformedField { field, problem: "a producer that is both plain and transactional" });
+        }
+        Ok(Self { plain, transactional })
     }
 }
 

@@ -22,10 +22,12 @@ use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, Offset, Partiti
 
 use super::change::ModeReport;
 use super::{LogMode, LogsCommand, ModeChange};
+use crate::cluster::JUMP;
 use crate::command::{Command, LOGS_PER_ENTRY_MAX, MetaCommand, items};
 use crate::machine::Machines;
 use crate::machine::catalogue::Catalogue;
 use crate::outcome::Outcome;
+use crate::versions::MIRRORS_VERSION;
 
 impl Catalogue {
     /// The mode that the logs of a channel have, or will get.
@@ -107,8 +109,14 @@ impl Catalogue {
         self.mirrors.unsettled.insert_mut(generation, (0..channel.partitions()).map(Partition).collect());
     }
 
-    /// Pauses all mirrors, and repeats all modes, because logs may have lost them. Call it after the ids have jumped.
+    /// Raises the counter of mirror ids, pauses all mirrors, and repeats all modes, because logs may have lost
+    /// them. Call it after the other ids have jumped.
     pub(crate) fn recover_mirrors(&mut self) {
+        // A release without mirrors cannot read a catalogue whose counter is above 0.
+        if self.mirrors.last_id > 0 || self.version_known() >= MIRRORS_VERSION {
+            self.mirrors.last_id = self.mirrors.last_id.saturating_add(JUMP.into());
+        }
+
         let before = self.mirrors.clone();
         for name in before.by_name.keys() {
             // A promoted mirror refuses, and copies nothing anyway.

@@ -7,13 +7,13 @@ use tidelog_messages::protocol::{MirrorSpec, MirrorState, PromotedLog, Promotion
 use tidelog_wire::ids::{ChannelUuid, Generation, Incarnation, NodeId, Offset, TimestampMs};
 
 use super::*;
-use crate::channels::ChannelChange;
 use crate::channels::settings::{Setting, Settings};
+use crate::channels::{ChannelChange, ChannelState};
 use crate::checkpoint::{Positions, rebuilt_state};
 use crate::cluster::events::Cause;
 use crate::command::{Command, MetaCommand};
 use crate::machine::Catalogue;
-use crate::machine::catalogue::tests::{catalogue, create, created, creation, delete, opened};
+use crate::machine::catalogue::tests::{catalogue, closed, create, created, creation, delete, node, opened};
 use crate::machine::tests::world::{DATA_GROUP, World, batch_bytes, log, plain};
 use crate::outcome::{Outcome, Refusal};
 
@@ -167,6 +167,28 @@ fn a_recovery_pauses_mirrors_and_passes_the_revisions_that_it_has_lost() {
     assert!(recovered.mode_revision(ORDERS) > lost.mode_revision(ORDERS));
 }
 
+/// Regression: after an unsafe recovery, a new mirror got the id of a mirror that the catalogue had lost.
+/// Nodes that had kept running could take one for the other.
+#[test]
+fn a_recovery_reuses_no_id_of_a_mirror() {
+    let mut recovered = catalogue();
+    recovered.apply(node(5, 1));
+    let mut lost = recovered.clone();
+    lost.apply(follow(Vec::new()));
+
+    recovered.remove_lost_nodes(&[NodeId(0), NodeId(2)].into());
+    recovered.recover_on(NodeId(1), Incarnation(1), None, &BTreeMap::new());
+    recovered.apply(follow(Vec::new()));
+    assert!(recovered.mirror("old").unwrap().id > lost.mirror("old").unwrap().id);
+}
+
+#[test]
+fn a_recovery_keeps_the_format_of_the_catalogue_while_a_node_may_not_know_mirrors() {
+    let mut recovered = catalogue();
+    recovered.recover_on(NodeId(0), Incarnation(1), None, &BTreeMap::new());
+    assert_eq!(recovered.encode()[..2], catalogue().encode()[..2]);
+}
+
 #[test]
 fn the_mirrors_of_a_catalogue_have_golden_bytes() {
     let mut catalogue = mirroring();
@@ -228,4 +250,18 @@ fn a_log_gets_a_mode_again_that_it_has_reported_and_lost() {
     world.apply_meta(Command::Meta(MetaCommand::ReportModes(reports)));
     world.reconcile();
     assert!(matches!(world.apply(plain(1, 1, 9)), Outcome::Appended { base_offset: Offset(1007), .. }));
+}
+
+/// Regression: in a forged checkpoint, a channel was being deleted and still had its link. The end of the
+/// deletion failed a debug assertion.
+#[test]
+fn a_checkpoint_with_the_link_of_a_deleted_channel_fails_no_assertion() {
+    let mut forged = mirroring();
+    let channel = forged.channels.get_mut(&ORDERS).unwrap();
+    channel.state = ChannelState::Deleting;
+    channel.pending_reports = channel.groups.iter().copied().collect();
+
+    let mut catalogue = Catalogue::decode(&forged.encode()).unwrap();
+    closed(&mut catalogue, ORDERS, 1);
+    assert_eq!(catalogue.channel_of(ORDERS), None);
 }

@@ -205,6 +205,12 @@ impl Catalogue {
         queue.get() < self.next_producer.get().unsigned_abs() && self.share_groups.owner(queue).is_none()
     }
 
+    /// Whether each later subscription gets a new number. Subscriptions share the counter of producer ids.
+    pub(crate) fn has_minted_subscriptions(&self) -> bool {
+        let newest = self.share_groups.owners.last().map(|(queue, _)| queue.get());
+        u64::try_from(self.next_producer.get()).is_ok_and(|next| newest.is_none_or(|newest| newest < next))
+    }
+
     /// Whether `retention.finished` must keep the records of a queue's dead letters that lack a copy. That is
     /// the case if its share group copies records into their letters.
     #[must_use]
@@ -271,7 +277,7 @@ impl Catalogue {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::ids::{GroupId, NodeId};
+    use tidelog_wire::ids::{GroupId, NodeId, ProducerId};
 
     use super::*;
 
@@ -303,5 +309,19 @@ mod tests {
                 && bytes.ends_with(include_bytes!("../../testdata/format-2/share-groups.bin"))
         );
         assert_eq!(Catalogue::decode(&bytes), Ok(catalogue));
+    }
+
+    /// Regression: a forged checkpoint decoded although its counter had not passed a subscription. The next
+    /// subscription got the same number, and failed a debug assertion.
+    #[test]
+    fn a_checkpoint_whose_counter_would_repeat_a_subscription_is_rejected() {
+        let mut catalogue = Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]);
+        let subscribe = ShareChange::Subscribe { channel: "jobs".to_owned(), tenant: Owner(9) };
+        assert_eq!(catalogue.change_share_group("mail", subscribe), Ok(Outcome::Noted));
+
+        for (next, is_valid) in [(2, true), (1, false), (-2, false)] {
+            catalogue.next_producer = ProducerId(next);
+            assert_eq!(Catalogue::decode(&catalogue.encode()).is_ok(), is_valid, "{next}");
+        }
     }
 }

@@ -587,11 +587,10 @@ impl Coordinator {
                 self.busy_bytes,
                 "each transaction counts for one owner"
             );
-            debug_assert_eq!(
-                self.owners.values().map(|owned| owned.idle.len()).sum::<usize>() + self.busy.len(),
-                self.ids.len(),
-                "each id is either idle or busy"
-            );
+
+            // Idle ids of a forged checkpoint may have the same last change. Only one of them is listed then.
+            let idle = self.owners.values().map(|owned| owned.idle.len()).sum::<usize>();
+            debug_assert!(idle + self.busy.len() <= self.ids.len(), "no id is listed twice");
         }
     }
 

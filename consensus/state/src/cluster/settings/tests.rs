@@ -1,5 +1,7 @@
 //! Files that change one after the other, and trials that meet.
 
+use std::sync::Arc;
+
 use tidelog_wire::ids::{NodeId, TimestampMs};
 
 use super::SettingsChange::{BeginTrial, CancelTrial, Set, ShareFile};
@@ -149,4 +151,16 @@ fn a_checkpoint_has_the_settings_at_its_end() {
     assert!(bytes.starts_with(&[11, 0]));
     assert!(bytes.ends_with(include_bytes!("../../../testdata/format-3/cluster-settings.bin")));
     assert_eq!(Catalogue::decode(&bytes).unwrap(), catalogue);
+}
+
+/// Regression: a forged checkpoint had the highest revision, which cannot rise. New values failed a debug
+/// assertion.
+#[test]
+fn a_checkpoint_with_the_highest_revision_fails_no_assertion() {
+    let mut forged = three_nodes();
+    Arc::make_mut(&mut forged.cluster_settings).revision = u64::MAX;
+
+    let mut catalogue = Catalogue::decode(&forged.encode()).unwrap();
+    begin(&mut catalogue, 1);
+    assert_eq!(change(&mut catalogue, Set { token: 1, values: archive("s3://new") }), Outcome::Noted);
 }

@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use tidelog_engine::replica::{ProducerStamp, ProducerTable};
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_testkit::sized;
-use tidelog_wire::ids::{ProducerId, TimestampMs};
+use tidelog_wire::fields::{FieldReader, FieldWriter};
+use tidelog_wire::ids::{Chain, Offset, ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 
 use crate::command::{Command, Owner};
+use crate::logs::OwnedProducers;
 use crate::logs::expiry_commands::Expiries;
 use crate::machine::table_sizes::TableSizes;
 use crate::machine::tests::offsets;
@@ -230,4 +233,27 @@ proptest! {
         prop_assert_eq!(together.try_task(together.task_of(DATA_GROUP, commands)).outcomes, expected);
         prop_assert_eq!(together.state_bytes(), single.state_bytes());
     }
+}
+
+/// Regression: a forged checkpoint had one producer of an owner both as a plain and as a transactional producer.
+/// Its next transactional batch was recorded in one table and looked up in the other, and failed a debug assertion.
+#[test]
+fn a_checkpoint_with_a_producer_in_both_tables_of_its_owner_is_rejected() {
+    let decodes = |plain: i64, transactional: i64| {
+        let mut out = FieldWriter::new();
+        out.put(&1_u32).put(&Owner(9));
+        for id in [plain, transactional].map(ProducerId) {
+            let stamp = ProducerStamp { id, epoch: 0, first_sequence: 0, count: 1 };
+            let mut table = ProducerTable::new();
+            table.record(&stamp, Offset(0), Chain(1), TimestampMs(5));
+            table.write_list(&mut out, 1);
+        }
+
+        // No batches are salvaged.
+        out.put(&0_u32);
+        FieldReader::new(out.as_slice()).get::<OwnedProducers>("producers").is_ok()
+    };
+
+    assert!(decodes(7, 8));
+    assert!(!decodes(7, 7));
 }

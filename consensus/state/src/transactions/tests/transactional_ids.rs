@@ -1,8 +1,11 @@
 //! A group as the coordinator of transactional ids: epochs, decisions, limits, and their bytes in a checkpoint.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_messages::access::Principal;
-use tidelog_wire::ids::{GroupId, ProducerEpoch, ProducerId, Term};
+use tidelog_wire::fields::{FieldReader, FieldWriter};
+use tidelog_wire::ids::{GroupId, ProducerEpoch, ProducerId, RaftIndex, Term};
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
 
 use crate::checkpoint::continue_after_loss;
@@ -16,7 +19,8 @@ use crate::machine::tests::world::{DATA_GROUP, World, log};
 use crate::outcome::Outcome;
 use crate::test_transactions::{ELSEWHERE, TIME, append, finish, permit, run};
 use crate::transactions::command::{EndRule, Permit, TransactionCommand, TransactionScope};
-use crate::transactions::coordinator::Phase;
+use crate::transactions::coordinator::{Coordinator, Phase};
+use crate::transactions::former_ids::FormerIds;
 use crate::transactions::refusal::TransactionRefusal::{self, Ending, Fenced, Held, OtherEnd, OtherOpen};
 
 const ID: &str = "billing-1";
@@ -358,4 +362,21 @@ fn format_2_data_machine_bytes_never_change() {
     let golden = include_bytes!("../../../testdata/format-2/data-machine-transactions.bin");
     assert_eq!(state.encode(), golden);
     assert_eq!(data::DataState::decode(golden), Ok(state));
+}
+
+/// Regression: in a forged checkpoint, one entry had last changed two idle ids. The next change of any id
+/// failed a debug assertion.
+#[test]
+fn a_checkpoint_with_two_ids_of_one_entry_fails_no_assertion() {
+    let mut world = World::with_logs(1);
+    world.apply(init(ID, None, 7));
+    let known = world.transactions().coordinator.get(ID).unwrap().clone();
+    let ids = BTreeMap::from(["a", "b"].map(|id| (id.to_owned(), known.clone())));
+    let holds = BTreeSet::<u64>::new();
+    let mut out = FieldWriter::new();
+    out.put(&0_u64).set(&holds, 0).map(&ids, 2).put(&FormerIds::default());
+
+    let mut coordinator: Coordinator = FieldReader::new(out.as_slice()).get("ids").unwrap();
+    coordinator.put(RaftIndex(99), ID.to_owned(), known);
+    assert_eq!(coordinator.ids().len(), 3);
 }
