@@ -33,8 +33,10 @@
 //! | `states` | what operators see of a queue |
 //! | `losses` | counts the unfinished records that stricter retention limits would remove |
 //! | `leader`, `jobs`, `table` | the task of one queue; the messages to that task; all tasks of a node |
+//! | `leader::background` | the long reads and the dead letters of that task, which run beside its rounds |
 //! | `leader::skipped` | checks whether retention may remove the records that the filter of a share group has skipped |
 //! | `pending_state`, `delays`, `keys` | the decisions of the task, without I/O: locks and failures; delayed records; order per key |
+//! | `pending_state::deliveries` | which record a worker gets next |
 //! | `pages`, `ahead`, `packing` | how the task reads records, reads delayed records early, and packs records for a worker |
 //! | `space` | how much a queue may store beside the queues of other principals |
 //! | `letters` | dead letters |

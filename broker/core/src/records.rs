@@ -15,6 +15,7 @@
 //! | `budget` | limits how many appends of one principal (a client's identity) may wait |
 //! | `unanswered` | repeats the refused batches of a client that takes no answers |
 //! | `fetch` | reads from one or several logs, waiting for new records |
+//! | `fetch::parts` | the batches that a fetch has read from each log, within the limits of its response |
 //! | `archive`, `archive_questions` | reads old records that only the archive in the object store has |
 //! | `committed` | hides the records of aborted transactions |
 //! | `search` | filtered and decoded records of a channel |

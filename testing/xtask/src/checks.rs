@@ -156,6 +156,11 @@ pub(crate) fn verify(workspace: &Workspace, mut options: pico_args::Arguments) -
     gate::run(workspace, &steps)
 }
 
+/// Whether `cargo xtask verify` accepts `name` as a check or a stage.
+pub(crate) fn exists(name: &str) -> bool {
+    select(pico_args::Arguments::from_vec(vec![OsString::from(name)])).is_ok()
+}
+
 /// The named checks and stages, or else those of the gate, or with `--long` the longer ones. `--shard K/N` keeps every Nth of them.
 fn select(mut options: pico_args::Arguments) -> Result<Vec<Step>> {
     let is_long = options.contains("--long");

@@ -3,7 +3,7 @@
 //!
 //! | rule | requires that |
 //! |---|---|
-//! | `length` | a Rust source file has at most 1,000 lines |
+//! | `length` | a Rust source file has at most 800 lines |
 //! | `lets` | one `let` binds one value, and a blank line separates it from a block before it |
 //! | `names` | the name of each file and folder states a purpose: no `util`, no `misc` |
 //! | `reachable` | every Rust file is compiled: a `mod` line or a manifest refers to it |
@@ -15,6 +15,7 @@
 //! | `formats` | the layouts and limits in docs/formats equal those of the source, and its pages mention every golden file |
 //! | `links` | each link into the repository has its file and its heading, and each page that the source names exists |
 //! | `book` | docs/SUMMARY.md lists every page but those of errors, and no link is dead in the rendered book |
+//! | `tasks` | each command of `cargo xtask` in a file names a task that exists, and after `verify` only checks and stages |
 //! | `words` | no file contains a marker of unfinished work or a path of one machine |
 //! | `tests` | no test is ignored, and none sleeps or spins: it waits with `eventually` |
 //!
@@ -32,6 +33,7 @@ mod lets;
 mod links;
 mod locks;
 mod reachable;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod words;
@@ -67,7 +69,7 @@ pub(crate) struct Rule {
 }
 
 /// Every rule.
-pub(crate) const RULES: [Rule; 14] = [
+pub(crate) const RULES: [Rule; 15] = [
     Rule { name: "length", check: files::length },
     Rule { name: "lets", check: lets::check },
     Rule { name: "names", check: files::names },
@@ -80,6 +82,7 @@ pub(crate) const RULES: [Rule; 14] = [
     Rule { name: "formats", check: formats::check },
     Rule { name: "links", check: links::check },
     Rule { name: "book", check: book::check },
+    Rule { name: "tasks", check: tasks::check },
     Rule { name: "words", check: words::markers_and_private_paths },
     Rule { name: "tests", check: words::tests },
 ];

@@ -15,7 +15,8 @@ use tidelog_messages::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 
 use super::Records;
-use super::fetch::{CACHE_WAIT, FetchedParts, Part};
+use super::fetch::CACHE_WAIT;
+use super::fetch::parts::{FetchedParts, Part};
 use crate::effects::Deadline;
 use crate::error::{BrokerError, not_ready};
 use crate::place::read_barrier;

@@ -20,6 +20,10 @@
 //!    batch, waits for exactly that size, and reads again. So a fetch waits only for memory that it needs.
 //! 3. While it waits for records or for the archive (old segments in an object store), it holds only the
 //!    memory of its batches. It stops waiting for more records if another fetch needs their memory.
+//!
+//! Not here: how the batches of each log fill the response (`parts`).
+
+pub(super) mod parts;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,22 +32,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_consensus::core::ProposeError;
-use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
 use tidelog_engine::seeded;
 use tidelog_messages::access::Operation;
 use tidelog_messages::protocol::{FetchRequest, Isolation, Traffic};
 use tidelog_node::runtime::NodeHandle;
-use tidelog_state::logs::SharedMarks;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::LogMode;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
 use tidelog_wire::lengths::wide;
-use tokio::sync::Notify;
 
+use self::parts::{FetchedParts, Part};
 use super::Records;
 use super::committed::{HidingOutcome, visible_to};
-use super::decryption::{decrypt, decrypt_copies, encrypted_bytes};
 use crate::effects::{BoxedFuture, Deadline};
 use crate::error::{BrokerError, not_ready};
 use crate::place;
@@ -56,8 +57,6 @@ pub(super) const UNRESERVED_READS_MAX: usize = 8;
 pub(super) const CACHE_WAIT: Duration = Duration::from_millis(100);
 /// Longest search for the outcomes of old transactions in one fetch. The next fetch continues it.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
-/// Most bytes that a fetch decrypts on the caller's thread.
-const DECRYPTED_HERE_BYTES_MAX: usize = 256 << 10;
 
 /// What a fetch has read from one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -530,220 +529,6 @@ struct Checks<'a> {
     readable: Option<Generation>,
     /// The raft groups that this node leads.
     led: BTreeSet<GroupId>,
-}
-
-/// What was read from one log.
-pub(super) struct Part {
-    pub(super) log: LogId,
-    group: GroupId,
-    pub(super) reader: LogReader,
-    /// The same log, up to the end that the isolation allows.
-    visible: LogReader,
-    isolation: Isolation,
-    pub(super) marks: SharedMarks,
-    /// Whether the leader, or the source of a mirror, may have records beyond the end of this replica.
-    may_lag: bool,
-    /// The offset at which the fetch began.
-    first: Offset,
-    pub(super) next: Offset,
-    /// The end of the last offsets without records.
-    gap_to: Offset,
-    pub(super) bytes_left: usize,
-    pub(super) batches: Vec<Bytes>,
-}
-
-/// What was read from all logs.
-pub(super) struct FetchedParts {
-    pub(super) parts: Vec<Result<Part, BrokerError>>,
-    pub(super) bytes: usize,
-    /// The limit of `bytes` for the current read.
-    pub(super) bytes_max: usize,
-    /// Whether a batch did not fit. Then there is nothing to wait for.
-    pub(super) full: bool,
-}
-
-impl FetchedParts {
-    /// Drops the batch that exceeds the limit of the response. It is the only one.
-    fn unread(mut self) -> Self {
-        for part in self.parts.iter_mut().flatten().filter(|part| !part.batches.is_empty()) {
-            part.batches.clear();
-            part.next = part.first;
-        }
-        Self { bytes: 0, full: false, ..self }
-    }
-
-    /// Ends the fetch. Without batches it fails, because an empty response would say that there are no records.
-    fn give_up(mut self, error: &BrokerError) -> Self {
-        if self.bytes == 0 {
-            for slot in self.parts.iter_mut().filter(|slot| slot.is_ok()) {
-                *slot = Err(error.clone());
-            }
-        }
-        Self { full: true, ..self }
-    }
-
-    fn is_behind(&self) -> bool {
-        self.parts.iter().flatten().any(Part::is_behind)
-    }
-
-    fn is_complete(&self, bytes_min: usize) -> bool {
-        let has_failed = self.parts.iter().any(Result::is_err);
-        self.full || self.bytes >= bytes_min || self.parts.is_empty() || has_failed
-    }
-
-    /// Completes once one of the logs has more records. Does not miss records that arrived since
-    /// the last read.
-    async fn advanced(&self) {
-        advanced(self.parts.iter().flatten()).await;
-    }
-
-    /// Completes once one of the logs that need no archive has more records.
-    pub(super) fn advanced_here(&self) -> BoxedFuture<()> {
-        advanced(self.parts.iter().flatten().filter(|part| !part.is_archived()))
-    }
-
-    /// Continues the logs from the tail cache. Returns `false` at the first log that needs another thread.
-    fn read_cached(&mut self, node: &NodeHandle) -> bool {
-        let mut decrypted_bytes = 0;
-        self.read(|reader, from, bytes| {
-            let read = reader.read_cached(from, bytes)?;
-            decrypted_bytes += encrypted_bytes(&read);
-            let keys = || node.keyring().keys(reader.log().generation);
-            (decrypted_bytes <= DECRYPTED_HERE_BYTES_MAX).then(|| decrypt_copies(reader.log(), keys, read))
-        })
-    }
-
-    /// Continues each log from its files. May wait for the disk.
-    fn read_files(&mut self, node: &NodeHandle) {
-        self.read(|reader, from, bytes| {
-            let keys = || node.keyring().keys(reader.log().generation);
-            Some(reader.read_mut(from, bytes).and_then(|read| decrypt(reader.log(), keys, read)))
-        });
-    }
-
-    /// Continues each log with `read`. Returns `false` at the first one for which that has no result.
-    fn read(
-        &mut self,
-        mut read: impl FnMut(&LogReader, Offset, usize) -> Option<Result<ReadBatches, ReadError>>,
-    ) -> bool {
-        for slot in &mut self.parts {
-            let Ok(part) = slot else { continue };
-            let left = part.bytes_left.min(self.bytes_max.saturating_sub(self.bytes));
-            if self.bytes > 0 && left == 0 {
-                self.full |= part.is_behind();
-                continue;
-            }
-
-            let was_behind = part.is_behind();
-            let Some(read) = read(&part.visible, part.next, left) else { return false };
-            match part.accept(read, was_behind, left, self.bytes == 0) {
-                Ok((read, fits)) => {
-                    self.bytes += read;
-                    self.full |= !fits;
-                }
-                // Batches from before the error are still good. The next fetch reports it.
-                Err(_) if !part.batches.is_empty() => self.full = true,
-                Err(error) => *slot = Err(error),
-            }
-        }
-        true
-    }
-}
-
-fn advanced<'a>(parts: impl Iterator<Item = &'a Part>) -> BoxedFuture<()> {
-    let notify = Arc::new(Notify::new());
-    let subscribe = |part: &Part| {
-        let notify = Arc::clone(&notify);
-        part.visible.on_advance(part.next, Box::new(move || notify.notify_one()))
-    };
-    let subscriptions: Vec<_> = parts.map(subscribe).collect();
-    Box::pin(async move {
-        notify.notified().await;
-        drop(subscriptions);
-    })
-}
-
-impl Part {
-    /// Whether only the archive has its next record.
-    pub(super) fn is_archived(&self) -> bool {
-        self.next < self.reader.start()
-    }
-
-    fn is_behind(&self) -> bool {
-        self.next < self.visible.end()
-    }
-
-    /// Takes at most `left` bytes of a read, or one larger batch if it is the `first` of the response.
-    /// Returns the number of bytes, and whether everything fitted.
-    fn accept(
-        &mut self,
-        read: Result<ReadBatches, ReadError>,
-        was_behind: bool,
-        left: usize,
-        first: bool,
-    ) -> Result<(usize, bool), BrokerError> {
-        let log = self.log;
-        let read = match read {
-            // The rest of the log has no records any more.
-            Ok(read) if read.batches.is_empty() && read.next > self.next => {
-                self.next = read.next;
-                self.gap_to = read.next;
-                return Ok((0, true));
-            }
-            Ok(read) if read.next > self.next => read,
-            // Without progress the fetch would read for ever.
-            Ok(_) if was_behind => {
-                return Err(BrokerError::ReadFailed {
-                    log,
-                    reason: format!("no batch at offset {}", self.next),
-                });
-            }
-            Ok(_) => return Ok((0, true)),
-            // Only the archive has the record, or a trim has just removed it. The next fetch knows.
-            Err(ReadError::OutOfRange { asked, start, .. }) if asked < start => return Ok((0, false)),
-            // This replica may still receive the offset, or an open transaction hides it.
-            Err(ReadError::OutOfRange { asked, end, .. })
-                if asked > end && (self.may_lag || asked <= self.reader.end()) =>
-            {
-                return Ok((0, true));
-            }
-            Err(error) => return Err(BrokerError::of_read(log, error)),
-        };
-        Ok(self.take(read.batches, read.next, left, first))
-    }
-
-    /// Takes batches up to `left` bytes. Returns the number of bytes, and whether everything fitted.
-    pub(super) fn take(
-        &mut self,
-        batches: Vec<Bytes>,
-        next: Offset,
-        left: usize,
-        first: bool,
-    ) -> (usize, bool) {
-        let mut bytes = 0;
-        for batch in batches {
-            let after = bytes + batch.len();
-            if after > left && !(first && bytes == 0) {
-                return (bytes, false);
-            }
-
-            let (begins, ends) = range_of(&batch).unwrap_or((self.next, next));
-            if begins > self.next {
-                self.gap_to = begins;
-            }
-
-            self.next = ends;
-            self.bytes_left = self.bytes_left.saturating_sub(batch.len());
-            self.batches.push(batch);
-            bytes = after;
-        }
-
-        if next > self.next {
-            self.next = next;
-            self.gap_to = next;
-        }
-        (bytes, true)
-    }
 }
 
 /// The first offset of a batch, and the one after its last.

@@ -1,7 +1,9 @@
 //! Work queues on a real node. The simulation has them under faults.
 
 mod dead_letters;
+mod delays;
 mod filters;
+mod permissions;
 mod previews;
 mod resets;
 mod tenants;
@@ -354,58 +356,6 @@ async fn a_lock_expires_without_any_request() {
     assert!(is_lost(&jobs.acknowledge(&worker(1), 0, 0, Accept).await));
 }
 
-#[tokio::test]
-async fn delayed_records_come_once_although_the_cache_is_small() {
-    let mut jobs =
-        Jobs::with(Limits { delayed_cached: 8, ..LIMITS }, &[("delivery.delay.enable", "true")], &[]).await;
-    let [soon, later] = [1_000, 3_600_000].map(|ms| jobs.node.handle().append_time().get() + ms);
-    // Times with many ties, and each tenth one in an hour. Records that are due already would not fill the cache.
-    let time =
-        |offset: u64| if offset % 10 == 3 { later } else { i64::try_from(offset * 37 % 23).unwrap() + soon };
-    jobs.append((0..200).map(|offset| ("key", Some(time(offset).to_string())))).await.unwrap();
-
-    let mut got = Vec::new();
-    while got.len() < 180 {
-        let taken = jobs.take(&worker(1), 25).await;
-        assert!(!taken.is_empty(), "{got:?}");
-        for (offset, deliveries) in taken {
-            jobs.acknowledge(&worker(1), offset, offset, Accept).await.unwrap();
-            got.push((offset, deliveries));
-        }
-        jobs.fail_over();
-    }
-
-    got.sort_unstable();
-    assert!(got.into_iter().eq((0..200).filter(|offset| offset % 10 != 3).map(|offset| (offset, 1))));
-    assert!(jobs.is_empty().await);
-    assert_eq!(jobs.until(|info| info.ready == 0).await.delayed, 20);
-    assert!(is_lost(&jobs.acknowledge(&worker(1), 3, 3, Accept).await), "it will still be delivered");
-    jobs.acknowledge(&worker(1), 4, 4, Accept).await.expect("a repetition");
-}
-
-/// Regression: a leader that had to copy its queue again left the scans of the old copy running. Each one read the whole
-/// backlog for nothing, while the new scan and those of other queues waited for a turn.
-#[tokio::test]
-async fn a_scan_for_delayed_records_ends_with_the_draft_that_began_it() {
-    let jobs = Jobs::with(LIMITS, &[("delivery.delay.enable", "true")], &[]).await;
-    let searches = jobs.broker.queues().searches();
-    let both_turns = searches.try_acquire_many(2).unwrap();
-    let soon = jobs.node.handle().append_time().get() + 50_000;
-    jobs.append([("key", Some(soon.to_string()))]).await.unwrap();
-    jobs.until(|info| info.delayed == 1).await;
-
-    for level in ["read_committed", "read_uncommitted"] {
-        jobs.configure(&[("share.isolation.level", level)]).await.unwrap();
-        // The first round makes a new pending state, whose scan waits for a turn by the end of the second one.
-        for _ in 0..2 {
-            assert!(is_lost(&jobs.acknowledge(&worker(1), 0, 0, Accept).await));
-        }
-    }
-
-    drop(both_turns);
-    assert_eq!(searches.available_permits(), 1, "only the newest scan takes a turn");
-}
-
 /// Kafka's Java client 4.3 sometimes fetches once more than its program polls. It then held two suspects, and the innocent one
 /// became a dead letter, too.
 #[tokio::test]
@@ -541,38 +491,6 @@ async fn a_group_without_queues_exists_until_it_is_deleted() {
     }
 }
 
-/// After a restore, an old dead letter named the offset of a new, delayed record. Its retry delivered that one an hour early.
-#[tokio::test]
-async fn a_retry_delivers_neither_a_delayed_nor_an_accepted_record() {
-    let jobs = Jobs::with(LIMITS, &[("delivery.delay.enable", "true")], &[]).await;
-    let later = jobs.node.handle().append_time().get() + 3_600_000;
-    jobs.append([("key", Some(later.to_string())), ("key", None)]).await.unwrap();
-    assert_eq!(jobs.take(&worker(1), 2).await, [(1, 1)]);
-    jobs.acknowledge(&worker(1), 1, 1, Accept).await.unwrap();
-    assert_eq!(jobs.settle(&[0, 1], DeadLetterAction::Retry).await, Settled::default());
-    assert!(jobs.is_empty().await);
-}
-
-#[tokio::test]
-async fn a_delivery_time_is_checked_and_its_setting_never_changes() {
-    let jobs =
-        Jobs::with(LIMITS, &[("delivery.delay.enable", "true"), ("retention.ms", "3600000")], &[]).await;
-    let now = jobs.node.handle().append_time().get();
-    for time in ["", "-1", "1.5", "soon", &"9".repeat(19), &(now + 7_200_000).to_string()] {
-        let refused = jobs.append([("key", None), ("key", Some(time.to_owned()))]).await;
-        assert!(matches!(refused, Err(BrokerError::InvalidDeliveryTime { .. })), "{time}: {refused:?}");
-    }
-
-    assert!(jobs.is_empty().await);
-    create(&jobs.broker, "plain", &[]).await;
-    let set = || SettingChange::Set("true".to_owned());
-    for (name, change) in [("jobs", SettingChange::Reset), ("plain", set()), ("j*", set())] {
-        let changes = [("delivery.delay.enable".to_owned(), change)].into();
-        assert!(jobs.broker.channels().change_settings(name, &changes, false).await.is_err(), "{name}");
-    }
-    assert!(jobs.configure(&[("share.order", "key")]).await.is_err());
-}
-
 #[tokio::test]
 async fn a_record_waits_for_an_earlier_one_with_its_key_also_at_the_next_leader() {
     let mut jobs = Jobs::start(&[("share.order", "key")]).await;
@@ -645,38 +563,6 @@ async fn a_queue_begins_at_the_first_record_also_if_a_prefix_removes_finished_on
     assert_eq!(jobs.take(&worker(1), 10).await, [(0, 1), (1, 1)]);
 }
 
-#[tokio::test]
-async fn only_a_client_that_may_see_a_share_group_learns_its_name_from_the_log_start() {
-    let Jobs { broker, node: _node, .. } = Jobs::with(LIMITS, &[("retention.finished", "true")], &[]).await;
-    let held_by = async |client: &Broker| {
-        for _ in 0..60 {
-            let answer = client.monitoring().usage(UsageRequest::Starts { channel: "jobs".to_owned() }).await;
-            let Ok(UsageAnswer::Starts(starts)) = answer else { return None };
-            // The answer leaves out a leader that is slow.
-            if let Some(first) = starts.first() {
-                return Some(first.log.to_string());
-            }
-        }
-        panic!("the leader does not answer")
-    };
-
-    assert_eq!(held_by(&broker).await.unwrap(), "queue: mail");
-    let alice = broker.serve_as(Principal::User("alice".to_owned()));
-    assert_eq!(held_by(&alice).await, None);
-    change_access(&broker, AccessRequest::Allow(acl("user:alice", "describe", "channel:jobs"))).await;
-    assert_eq!(held_by(&alice).await.unwrap(), "queue");
-}
-
-/// Regression: such a group could exist if its channel was newer than its subscription, but a restore could not create it.
-#[tokio::test]
-async fn only_a_subscription_with_starts_combines_an_order_with_delays() {
-    let jobs = Jobs::start(&[("share.order", "key")]).await;
-    let log = create(&jobs.broker, "later", &[("delivery.delay.enable", "true")]).await;
-    let refused = jobs.broker.queues().subscribe(NAME, "later", Vec::new()).await;
-    assert!(matches!(refused, Err(BrokerError::InvalidRequest { .. })), "{refused:?}");
-    jobs.broker.queues().subscribe(NAME, "later", vec![(log, Offset(0))]).await.unwrap();
-}
-
 /// Regression: a renewal got the new, short duration. Its worker renewed at the old pace, and lost the lock.
 #[tokio::test]
 async fn a_lower_lock_duration_applies_only_to_new_locks() {
@@ -722,83 +608,4 @@ async fn a_committed_queue_stops_before_an_open_transaction() {
     // A new producer aborts the transaction, and leaves its own one open.
     begin_transaction(&jobs.broker, "billing", "jobs", "open").await;
     assert_eq!(jobs.take(&worker(1), 10).await, [(2, 1)]);
-}
-
-#[tokio::test]
-async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
-    let jobs = Jobs::start(&[]).await;
-    let eve = jobs.broker.serve_as(Principal::User("eve".to_owned()));
-    let group = || NAME.to_owned();
-    let log = jobs.log;
-    let letters = vec![(LETTERS.0.to_owned(), LETTERS.1.to_owned())];
-    let queue = jobs.node.handle().catalogue().share_groups().of_channel("jobs").next().unwrap();
-    let settle = |action| QueueRequest::Settle { group: group(), log, offsets: Vec::new(), action };
-    let subscribe = |tenant| QueueRequest::Subscribe {
-        group: group(),
-        channel: "jobs".to_owned(),
-        starts: Vec::new(),
-        tenant,
-    };
-
-    let requests = [
-        subscribe(None),
-        QueueRequest::Acknowledge {
-            group: group(),
-            records: Acknowledgements { log, holder: 1, ranges: Vec::new() },
-            report: None,
-        },
-        settle(DeadLetterAction::Retry),
-        QueueRequest::DeadLetters { group: group(), log, from: Offset(0), count: 1, with_reports: true },
-        QueueRequest::Reset { group: group(), starts: vec![(log, Offset(0))] },
-        QueueRequest::Configure { group: group(), set: letters, reset: Vec::new(), only_new: false },
-        QueueRequest::Delete { group: group(), channel: None },
-        settle(DeadLetterAction::Discard),
-        subscribe(Some(9)),
-        QueueRequest::Restore { group: group(), log },
-        QueueRequest::Relink { group: group(), log, copies: Vec::new() },
-        QueueRequest::WriteLetters { log, frees_space: true, exceeds_limit: true },
-        QueueRequest::ReadLetters { log, offsets: Vec::new(), with_records: true },
-        QueueRequest::CheckLetters { log, known: None, offsets: Vec::new() },
-        QueueRequest::Reserve(Reservation {
-            group: group(),
-            member: "a".to_owned(),
-            node: NodeId(1),
-            ticket: 1,
-            is_over: false,
-        }),
-        QueueRequest::Manage { queue, stored_by: GROUP, step: QueueStep::Reset(vec![(log, Offset(0))]) },
-    ];
-
-    let steps = [
-        ("describe", "cluster", 0),
-        ("read,alter-configs", "group:mail", 0),
-        ("read", "channel:jobs", 5),
-        ("write", "channel:letters", 6),
-    ];
-
-    for (operations, resource, allowed) in steps {
-        change_access(&jobs.broker, AccessRequest::Allow(acl("user:eve", operations, resource))).await;
-        for (place, request) in requests.iter().enumerate() {
-            let is_denied = matches!(
-                eve.queues().answer(request.clone(), Bytes::new()).await,
-                Err(BrokerError::Denied { .. })
-            );
-            assert_eq!(is_denied, place >= allowed, "{resource}: {request:?}");
-        }
-
-        let limits = TakeLimits { records_max: 1, bytes_max: 1, wait: Duration::ZERO, asks_in_turn: false };
-        let taken = eve
-            .queues()
-            .take(NAME, &worker(1), &[log], limits, eve.queues().pending(), &mut CountingBudget::default())
-            .await;
-        assert_eq!(taken.is_ok_and(|taken| taken.logs.is_empty()), allowed > 0, "{resource}");
-    }
-
-    // To see a group is not to see its settings.
-    let bob = jobs.broker.serve_as(Principal::User("bob".to_owned()));
-    for (operation, sees_settings) in [("describe", false), ("describe-configs", true)] {
-        change_access(&jobs.broker, AccessRequest::Allow(acl("user:bob", operation, "group:mail"))).await;
-        let described = bob.queues().describe(NAME).await.unwrap().unwrap();
-        assert_eq!(!described.settings.is_empty(), sees_settings, "{operation}");
-    }
 }

@@ -22,20 +22,21 @@
 //!   overwritten.
 //! - raft-engine cannot read past a batch whose header or items are damaged. So each checkpoint writes a
 //!   **summary**: a batch that repeats the votes and other values of all raft groups. With a summary, the raft
-//!   log can begin after such damage (`write_summary`, `damaged_batches`).
+//!   log can begin after such damage (`summary`, `damaged_batches`).
 //! - raft-engine does not compress, because record batches are already compressed. Files are small and reused.
 //!   Some files are filled with zeros in advance, so that a sync does not have to write a file's block map too.
 //!
-//! Not here: when to compact and purge (`tidelog_node::runtime`).
+//! Not here: how old files are freed (`purging`), and when to compact and purge (`tidelog_node::runtime`).
 
 pub(super) mod damaged_batches;
 mod left_files;
 mod opening;
+mod purging;
+mod summary;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,21 +45,20 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::env::{DefaultFileSystem, FileSystem};
-use raft_engine::internals::LogQueue;
 use raft_engine::{Command, Engine, LogBatch, MessageExt};
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::{Storage, bytes_below, create_dir_durably, parent};
-use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
+use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 
 use self::left_files::{free_reusable, remove_passed_over, remove_unbegun};
 use self::opening::{OpenEngine, open_engine};
-use super::engine_error::{disk_error, engine_error, purging_panic};
+use super::engine_error::{disk_error, engine_error};
 use super::engine_options::EngineLogOptions;
 use super::placed::marked_damage;
-use super::torn_tail::{FileNumber, Queue, SummaryMark};
+use super::torn_tail::{Queue, SummaryMark};
 use super::values::{
-    decode_entry_ids, decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_entry_ids,
-    encode_hard_state, encode_index, encode_install_mark, encode_replica, load_entries, span_after,
+    decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_hard_state, encode_index,
+    encode_install_mark, encode_replica, load_entries, span_after,
 };
 use super::watched_files::{CloseSignal, QuietClose, Tail, WatchedFiles, WatchedHandle};
 use super::{GroupLog, GroupWrite, InstallChange, InstallMark, RaftLog, RaftLogError, Span, SyncPolicy};
@@ -80,12 +80,8 @@ const NO_ENTRIES: RaftIndex = RaftIndex::ZERO;
 const LAST: &[u8] = b"last";
 /// The first entry of each write that replaced entries, the oldest first.
 const OVERWRITES: &[u8] = b"overwrites";
-/// Most overwrites that a group remembers. Each needs a change of its leader.
-const OVERWRITES_MAX: usize = 16;
 /// The key of the last item in a summary.
 const SUMMARY: &[u8] = b"summary";
-/// Most bytes of entries that are copied to get rid of a bad block. Writes wait meanwhile.
-const RESCUED_BYTES_MAX: u64 = 64 << 20;
 /// Most bytes that raft-engine allocates behind the last batch of a queue.
 const AHEAD_BYTES_MAX: u64 = 2 << 20;
 /// The memory of a larger batch is freed after its write.
@@ -283,82 +279,6 @@ impl<F: FileSystem + 'static> EngineLog<F> {
 
     fn commit(&self, batch: &mut LogBatch, sync: bool) -> Result<(), RaftLogError> {
         self.engine.write(batch, sync).map(drop).map_err(|error| self.failed("write a batch", error))
-    }
-
-    /// Runs `work`, in which raft-engine moves entries or deletes files. It panics if a group is cleared meanwhile, and
-    /// its forced purges panic at any error. That happens before it deletes a needed file, so no data is lost.
-    fn purging<T>(&self, work: impl FnOnce() -> raft_engine::Result<T>) -> Result<T, RaftLogError> {
-        let mut purges = self.purges.lock();
-        let done =
-            catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| Err(purging_panic(panic.as_ref())));
-        *purges = purges.wrapping_add(1);
-        done.map_err(|error| self.failed("delete old files", error))
-    }
-
-    /// Frees the files that wait for their reuse: prefilled ones, and those before `first_left`. A write could reuse one
-    /// meanwhile, so the caller must have the turn.
-    fn free_files(&self, first_left: Option<FileNumber>) -> Result<(), RaftLogError> {
-        // Later reads use none of these files, so they need not wait for the disk.
-        drop(self.reads.write());
-        free_reusable(self.storage.as_ref(), &self.dir, first_left)
-            .map_err(|source| disk_error(&self.dir, "delete unused files", source))
-    }
-
-    /// Whether a copy of all entries frees more than its size, and has at most `bytes_max` and half of the free space.
-    /// The caller must have the turn, because a write changes both.
-    fn is_worth_copying(&self, bytes_max: u64) -> Result<bool, RaftLogError> {
-        let Some(used) = self.disk_bytes().checked_sub(self.slack_bytes) else { return Ok(false) };
-        self.can_copy(bytes_max.min(used / 2))
-    }
-
-    /// Whether all entries together have at most `bytes_max` and half of the free space. Fails if one is unreadable.
-    fn can_copy(&self, bytes_max: u64) -> Result<bool, RaftLogError> {
-        let free = self.storage.free_bytes(&self.dir);
-        let free = free.map_err(|source| disk_error(&self.dir, "measure the free space", source))?;
-        let mut left = bytes_max.min(free / 2);
-        for group in self.groups() {
-            let Some(Span { first, last }) = self.span(group) else { continue };
-            let entries = self.entries(group, first, RaftIndex(last.get().saturating_add(1)), left)?;
-            let bytes: u64 = entries.iter().map(|entry| u64::from(entry.compute_size())).sum();
-            if bytes > left || entries.last().is_none_or(|entry| entry.index < last.get()) {
-                return Ok(false);
-            }
-            left -= bytes;
-        }
-        Ok(true)
-    }
-
-    /// Moves all entries to new files, and frees the old ones.
-    fn move_entries(&self, turn: MutexGuard<'_, ()>) -> Result<(), RaftLogError> {
-        self.write_marker()?;
-        let before = self.first_files();
-        let manager = self.engine.purge_manager();
-        self.purging(|| {
-            manager.must_rewrite_rewrite_queue();
-            manager.must_rewrite_append_queue(None, None);
-            Ok(())
-        })?;
-
-        let freed = self.free_files(Some(FileNumber(self.engine.file_span(LogQueue::Append).0)));
-        drop(turn);
-        self.note_first_files(before)?;
-        // Only a summary reveals a loss at the end of the rewrite queue.
-        self.write_summary()?;
-        freed
-    }
-
-    /// Replaces all files after a read error, once no entry depends on the bad block. Otherwise each start would meet
-    /// the block, and raft-engine would reuse its file.
-    fn leave_bad_blocks(&self) -> Result<(), RaftLogError> {
-        if !self.has_bad_block.load(Ordering::Relaxed) || !self.can_copy(RESCUED_BYTES_MAX).unwrap_or(false) {
-            return Ok(());
-        }
-
-        let turn = self.turn();
-        self.free_files(self.first_file_left(Queue::Append))?;
-        self.move_entries(turn)?;
-        self.has_bad_block.store(false, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Returns the result of `read`, or `None` if a purge ran at the same time. raft-engine first
@@ -682,146 +602,4 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
 
 fn decode_optional_mark(bytes: &[u8]) -> Option<Option<InstallMark>> {
     if bytes == NO_MARK { Some(None) } else { decode_install_mark(bytes).map(Some) }
-}
-
-// The first remaining file of each queue. Older files were deleted by a purge.
-//
-// Their numbers are stored in the log, because a start may find purged files under their old
-// names.
-
-/// The key of the stored number.
-const fn first_file_key(queue: Queue) -> &'static [u8] {
-    match queue {
-        Queue::Append => b"first-raftlog",
-        Queue::Rewrite => b"first-rewrite",
-    }
-}
-
-impl<F: FileSystem + 'static> EngineLog<F> {
-    /// Number of the first file after the last purge. All files before it were purged.
-    fn first_file_left(&self, queue: Queue) -> Option<FileNumber> {
-        let number = decode_index(&self.engine.get(NO_GROUP, first_file_key(queue))?)?;
-        Some(FileNumber(number.get()))
-    }
-
-    /// The first file of each queue now.
-    fn first_files(&self) -> [(Queue, FileNumber); 2] {
-        let queues = [(Queue::Append, LogQueue::Append), (Queue::Rewrite, LogQueue::Rewrite)];
-        queues.map(|(queue, known)| (queue, FileNumber(self.engine.file_span(known).0)))
-    }
-
-    /// Stores the first files if a purge has changed them. Not synced: without the record some
-    /// unneeded files remain.
-    fn note_first_files(&self, before: [(Queue, FileNumber); 2]) -> Result<(), RaftLogError> {
-        let mut batch = LogBatch::default();
-        let now = self.first_files().into_iter().zip(before);
-        for ((queue, first), _) in now.filter(|(now, before)| now != before) {
-            let number = encode_index(RaftIndex(first.0));
-            batch
-                .put(NO_GROUP, first_file_key(queue).to_vec(), number)
-                .map_err(|error| self.failed("prepare a batch", error))?;
-        }
-
-        let _turn = self.turn();
-        if batch.is_empty() { Ok(()) } else { self.commit(&mut batch, false) }
-    }
-
-    /// After a kill, purged files may be in use again. Then they count like all others.
-    fn lower_first_files(&self) -> Result<(), RaftLogError> {
-        let noted =
-            |(queue, first)| (queue, self.first_file_left(queue).map_or(first, |left| left.max(first)));
-        self.note_first_files(self.first_files().map(noted))
-    }
-}
-
-// The summary: one batch that repeats all values of all raft groups, and says where each log ends.
-//
-// 1. After each checkpoint, the log is synced.
-// 2. The summary follows at once. So wherever a start finds it, all bytes before it were synced.
-//
-// A summary and the batches after it need no older batch, except for the entries. So the loss of older
-// batches costs only entries, and two values reveal it. The batch that changes the entries changes them too.
-// - `last` shows that the end of a log is missing. It never exceeds the true end.
-// - `overwrites` shows that replaced entries have returned, because the batch that replaced them is missing.
-//
-// Not here: the removal of batches that raft-engine cannot read (`super::damaged_batches`).
-impl<F: FileSystem + 'static> EngineLog<F> {
-    /// Syncs the log, and writes a summary.
-    fn write_summary(&self) -> Result<(), RaftLogError> {
-        let _turn = self.turn();
-        self.write_marker()?;
-        let mut batch = self.summary().map_err(|error| self.failed("prepare a batch", error))?;
-        self.commit(&mut batch, true)
-    }
-
-    fn summary(&self) -> raft_engine::Result<LogBatch> {
-        let mut batch = LogBatch::default();
-        for group in self.groups() {
-            for key in [HARD_STATE, INSTALL, FIRST_KEPT, REPLICA, OVERWRITES] {
-                if let Some(value) = self.engine.get(group.get(), key) {
-                    batch.put(group.get(), key.to_vec(), value)?;
-                }
-            }
-
-            let last = self.lost_end(group).or_else(|| Some(self.span(group)?.last));
-            batch.put(group.get(), LAST.to_vec(), encode_index(last.unwrap_or(NO_ENTRIES)))?;
-        }
-
-        batch.put(NO_GROUP, SUMMARY.to_vec(), self.mark.0.unwrap_or_default().to_vec())?;
-        Ok(batch)
-    }
-
-    /// The last entry of `group`, if the files no longer have it.
-    fn lost_end(&self, group: GroupId) -> Option<RaftIndex> {
-        let last = decode_index(&self.engine.get(group.get(), LAST)?)?;
-        (last > self.span(group).map_or(NO_ENTRIES, |span| span.last)).then_some(last)
-    }
-
-    /// Checks that no entry of `group` is one that a later write has replaced.
-    fn check_overwrites(&self, group: GroupId) -> Result<(), RaftLogError> {
-        let Some(span) = self.span(group) else { return Ok(()) };
-        for EntryId { index, term } in self.value(group, OVERWRITES, decode_entry_ids)?.unwrap_or_default() {
-            // An entry that cannot be read is reported by the caller.
-            let Ok(found) = self.entry(group, index.max(span.first)) else { continue };
-            if found.term < term.get() || (found.index == index.get() && found.term != term.get()) {
-                let place = format!("raft group {group}, entry {}", found.index);
-                return Err(self.damaged(place, format!("term {term}"), format!("term {}", found.term)));
-            }
-        }
-        Ok(())
-    }
-
-    /// Adds what `write` changes about the end of a log with the entries `held`. Call it before the
-    /// entries are added. `changed` has the overwrites that earlier writes of the batch have changed.
-    fn note_changed_end(
-        &self,
-        batch: &mut LogBatch,
-        write: &GroupWrite,
-        held: Option<Span>,
-        changed: &mut BTreeMap<GroupId, Vec<EntryId>>,
-    ) -> raft_engine::Result<()> {
-        let region = write.group.get();
-        let replacing =
-            write.entries.first().filter(|first| held.is_some_and(|held| first.index <= held.last.get()));
-        if write.clear || replacing.is_some() {
-            let stored =
-                || self.value(write.group, OVERWRITES, decode_entry_ids).ok().flatten().unwrap_or_default();
-            let all = changed.entry(write.group).or_insert_with(stored);
-            all.retain(|old| replacing.is_some_and(|new| old.index.get() < new.index));
-            all.extend(replacing.map(|new| EntryId { index: RaftIndex(new.index), term: Term(new.term) }));
-            all.drain(..all.len().saturating_sub(OVERWRITES_MAX));
-            batch.put(region, OVERWRITES.to_vec(), encode_entry_ids(all))?;
-        }
-
-        let last = match write.entries.last().map(|entry| RaftIndex(entry.index)) {
-            Some(last) if held.is_none_or(|held| last < held.last) => last,
-            None if write.clear => NO_ENTRIES,
-            Some(_) | None => return Ok(()),
-        };
-        if let Some(lost) = self.lost_end(write.group).filter(|_| held.is_none() && !write.clear) {
-            // The entries before the lost ones do not connect to the new ones.
-            batch.add_command(region, Command::Compact { index: lost.get() });
-        }
-        batch.put(region, LAST.to_vec(), encode_index(last))
-    }
 }

@@ -4,7 +4,7 @@ use super::Report;
 use crate::tree::Tree;
 
 /// Longest Rust source file, in lines.
-const LINES_MAX: usize = 1_000;
+const LINES_MAX: usize = 800;
 /// Names that do not state a purpose.
 const VAGUE_NAMES: [&str; 8] = ["util", "utils", "common", "helper", "helpers", "misc", "impls", "stuff"];
 

@@ -49,12 +49,12 @@ fn a_valid_tree_has_no_findings() {
 }
 
 #[test]
-fn a_file_of_1001_lines_is_too_long_and_one_of_1000_is_not() {
+fn a_file_of_801_lines_is_too_long_and_one_of_800_is_not() {
     let lines = |count: usize| format!("const A: &str = \"E0102 \";\n{}", "//\n".repeat(count - 1));
-    assert_eq!(with("engine/log/src/segment.rs", &lines(1_000)), Vec::<String>::new());
+    assert_eq!(with("engine/log/src/segment.rs", &lines(800)), Vec::<String>::new());
     assert_only(
-        &with("engine/log/src/segment.rs", &lines(1_001)),
-        "engine/log/src/segment.rs: length: 1001 lines",
+        &with("engine/log/src/segment.rs", &lines(801)),
+        "engine/log/src/segment.rs: length: 801 lines",
     );
 }
 
@@ -362,4 +362,39 @@ fn the_index_is_generated_from_the_pages() {
         super::book::contents(&tree),
         format!("# Summary\n\n- [Error codes](errors/README.md)\n{errors}")
     );
+}
+
+#[test]
+fn a_command_with_an_unknown_task_is_found_in_any_text_file() {
+    for (path, text) in [
+        ("README.md", "# Title\nRun `cargo xtask polish --all`.\n"),
+        (".ci/run", "set -e\ncargo xtask tidy && cargo xtask polish\n"),
+        (".github/workflows/gate.yml", "steps:\n  - run: cargo xtask polish\n"),
+        ("testing/system/conftest.py", "\n# See `cargo\n# xtask polish`.\n"),
+        ("engine/log/src/recovery/table.rs", "//! Rows.\n//! See `cargo xtask\n//! polish`.\n"),
+    ] {
+        assert_only(&with(path, text), &format!("{path}:2: tasks: there is no task `polish`"));
+    }
+}
+
+#[test]
+fn a_name_after_verify_must_be_a_check_or_a_stage() {
+    // `package` is a task, but its check has the name `packages`.
+    assert_only(
+        &with(".ci/run", "cargo xtask verify --seed 7 lints package zones\n"),
+        "there is no check or stage `package`",
+    );
+}
+
+#[test]
+fn existing_tasks_with_options_and_placeholders_pass() {
+    for text in [
+        "`cargo xtask` has tasks, and `cargo xtask NAME` runs one. See `cargo xtask --help`.\n",
+        "cargo xtask test recovery\ncargo xtask kafka-clients --quick\n",
+        "cargo xtask verify --long --shard 2/5   # every fifth check\nnext line\n",
+        "cargo xtask verify --install \"$STAGE\"\n",
+        "cargo xtask verify system full-tests | tee log\n",
+    ] {
+        assert_eq!(with("README.md", text), Vec::<String>::new(), "{text}");
+    }
 }
