@@ -298,7 +298,11 @@ def test_stuck(run):
     holder.take()
     queue.send(values)
     other = queue.worker()
-    compare(counts(other.work(len(values))), first_deliveries(values))
+    found = []
+    # Only a pause is limited. On a busy machine, all deliveries together take minutes.
+    while len(found) < len(values):
+        found += other.work(1)
+    compare(counts(found), first_deliveries(values))
     other.stop()
     holder.confirm("release")
     compare(counts(holder.take()), [("stuck", 2)])

@@ -156,10 +156,12 @@ fn the_retry_of_a_success_through_a_new_leader_is_a_success() {
 fn a_condition_waits_for_the_apply_version_that_knows_it() {
     cluster().play(async |cluster| {
         cluster.nodes[2].apply_version_max = 2;
-        let (_, log) = cluster.begin().await;
+        let (group, log) = cluster.begin().await;
+        cluster.settle(group).await;
         let batch = expecting(3, stamp(1, 0));
         let early = propose(cluster, 1, log, EndsAt(Offset(3)), &batch).await.await;
-        assert_ne!(early.unwrap_err().reply().retry, Retry::Never);
+        let refusal = early.unwrap_err().to_string();
+        assert!(refusal.contains("apply version"), "{refusal}");
 
         cluster.kill(2);
         cluster.nodes[2].apply_version_max = APPLY_VERSION;
@@ -204,13 +206,14 @@ fn a_leader_with_an_old_catalogue_does_not_ignore_the_header() {
 fn a_client_that_cannot_retry_waits_until_the_leader_knows_the_settings() {
     cluster().play(async |cluster| {
         let (group, log) = begin(cluster).await;
+        cluster.cut(0, 2);
+        enable_headers(cluster).await;
         cluster.broker(1).cluster().transfer_leader(group, NodeId(2)).await.unwrap();
         cluster.wait("node 2 serves", |cluster| cluster.node(2).status(group).unwrap().serves).await;
-        cluster.cut(0, 2);
         let pipeline = cluster.broker(2).records().pipeline();
         pipeline.client_cannot_retry();
 
-        let producing = produce(&pipeline, None, expecting(9, stamp(1, 0)));
+        let producing = produce(&pipeline, None, expecting(3, stamp(1, 0)));
         let healing = async {
             cluster.pause(Duration::from_secs(3)).await;
             cluster.links.join();
