@@ -78,7 +78,7 @@ pub(crate) enum Command {
     ///
     /// With a command after `--`, it takes free ports, runs the command, cleans up, and exits with the
     /// command's exit code. The command gets KAFKA_BOOTSTRAP_SERVERS, TIDELOG_HTTP_URL, TIDELOG_URL and
-    /// TIDELOG_PROFILE in its environment.
+    /// TIDELOG_PROFILE in its environment. An interrupted run never exits with 0.
     Dev(Dev),
     /// Stops the nodes of a `tidelog dev` that has died. That command starts it.
     #[command(hide = true)]

@@ -82,13 +82,10 @@ error_table! {
         AlreadyRuns { dir: PathBuf } => NotCommitted,
         #[error("E3552 cannot run `{program}`: {source}; check the name and PATH")]
         NoCommand { program: String, source: io::Error } => NotCommitted,
-        #[error("E3553 `{program}` has ended with exit code {code}: read its own output")]
-        CommandFailed { program: String, code: u8 } => Unknown,
-        #[error(
-            "E3554 node {node} has ended while `tidelog dev` ran; last lines of its log: {last_lines}; repeat with --dir to \
-             keep the whole log"
-        )]
-        DevNodeEnded { node: u64, last_lines: String } => Unknown,
+        #[error("E3553 `{program}` {how}: read its own output")]
+        CommandFailed { program: String, how: String, code: u8 } => Unknown,
+        #[error("E3554 node {node} has ended while `tidelog dev` ran; from the end of its log: {last_lines}; {advice}")]
+        DevNodeEnded { node: u64, last_lines: String, advice: String } => Unknown,
         #[error("E3555 input: {0}; nothing was appended: remove the cause, then send the whole input again")]
         ConditionalInput(InputError) => NotCommitted,
         #[error(
@@ -197,7 +194,7 @@ error_table! {
             log.partition
         )]
         Stalled { channel: String, log: LogId, offset: Offset, end: Offset } => NotCommitted,
-        #[error("E3219 interrupted; records that were acknowledged before are safe")]
+        #[error("E3219 interrupted; records that were acknowledged before are safe, and the outcome of any request in flight is unknown")]
         Interrupted => Unknown,
         #[error(
             "E3220 found no input for the demo: run it in a checkout of the project, or name a text file with --data"

@@ -77,8 +77,23 @@ pub(crate) fn notice(message: &str) -> ProgressBar {
 pub(crate) async fn interrupted_or<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
         done = Box::pin(work) => done,
-        interrupted = interrupted() => {
-            Err(interrupted.map_or_else(|source| CliError::Runtime { source }, |()| CliError::Interrupted))
-        }
+        interrupted = interrupted() => Err(interruption(interrupted)),
     }
+}
+
+/// As [`interrupted_or`], for steps that share one `signal` from [`interrupted`]. So no signal gets lost between them. After a
+/// signal, `work` does not begin.
+pub(crate) async fn signal_or<T>(
+    signal: impl Future<Output = io::Result<()>>,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    tokio::select! {
+        biased;
+        interrupted = signal => Err(interruption(interrupted)),
+        done = Box::pin(work) => done,
+    }
+}
+
+fn interruption(signal: io::Result<()>) -> CliError {
+    signal.map_or_else(|source| CliError::Runtime { source }, |()| CliError::Interrupted)
 }

@@ -10,10 +10,14 @@
 use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
+use std::time::Duration;
 
 use procfs::ProcResult;
 use procfs::process::Process;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Time for a signal to reach the task that waits for it. Ctrl-C also ends other programs, and a task may see their end first.
+pub(crate) const SIGNAL_DELAY: Duration = Duration::from_millis(10);
 
 /// Completes when the process receives one of the signals. Handles the signals from the call on,
 /// not only from the first poll. Must be called inside a tokio runtime.
@@ -21,21 +25,31 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// # Errors
 /// The error of the operating system. The signals then still end the process at once.
 pub fn interrupted() -> impl Future<Output = io::Result<()>> + Send {
+    let next = next_signal();
+    async { next.await.map(drop) }
+}
+
+/// As [`interrupted`], and returns the number of the signal.
+pub(crate) fn next_signal() -> impl Future<Output = io::Result<i32>> + Send {
     let listening = listen();
     async {
         let mut signals = listening?;
         poll_fn(|context| {
-            let came = signals.iter_mut().any(|signal| signal.poll_recv(context).is_ready());
-            if came { Poll::Ready(()) } else { Poll::Pending }
+            for (kind, signal) in &mut signals {
+                if signal.poll_recv(context).is_ready() {
+                    return Poll::Ready(Ok(kind.as_raw_value()));
+                }
+            }
+            Poll::Pending
         })
-        .await;
-        Ok(())
+        .await
     }
 }
 
-fn listen() -> io::Result<Vec<Signal>> {
+fn listen() -> io::Result<Vec<(SignalKind, Signal)>> {
     let hangup = (!ignores_hangup().map_err(io::Error::other)?).then(SignalKind::hangup);
-    [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup).map(signal).collect()
+    let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup);
+    kinds.map(|kind| signal(kind).map(|listener| (kind, listener))).collect()
 }
 
 /// Whether the process ignores SIGHUP, which has number 1. A signal handler would override that.

@@ -51,7 +51,7 @@ pub enum BrokerError {
         reason: String,
     },
     #[error(
-        "E2105 the request names generation {asked} of the channel, which is now generation {current}: the channel was \
+        "E2105 the request names generation {asked} of the channel, which has generation {current}; it may have been \
          deleted and created again; nothing was done: refresh the metadata, then continue with the current generation"
     )]
     GenerationMismatch { asked: Generation, current: Generation },

@@ -405,10 +405,12 @@ impl Client {
             }
         };
 
-        if let (ErrorCode::GenerationMismatch { .. }, Target::Leader { channel, .. }) =
-            (&reply.code, &call.target)
+        if let (
+            &ErrorCode::GenerationMismatch { asked: expected, current: found },
+            Target::Leader { channel, .. },
+        ) = (&reply.code, &call.target)
         {
-            return Err(ClientError::ChannelChanged { channel: channel.clone() });
+            return Err(ClientError::ChannelChanged { channel: channel.clone(), expected, found });
         }
 
         match reply.retry {
@@ -495,9 +497,11 @@ impl Client {
         }
         match self.cluster.known_channel(channel) {
             Some(info) if info.generation == log.generation => Ok(self.cluster.known_leader(channel, log)),
-            Some(info) if info.generation > log.generation => {
-                Err(ClientError::ChannelChanged { channel: channel.to_owned() })
-            }
+            Some(info) if info.generation > log.generation => Err(ClientError::ChannelChanged {
+                channel: channel.to_owned(),
+                expected: log.generation,
+                found: info.generation,
+            }),
             // The channel existed, so a node that does not know it may be behind.
             Some(_) => Ok(None),
             None if self.cluster.missing_for(channel) < MISSING => Ok(None),

@@ -8,7 +8,7 @@ use tidelog_messages::protocol::{ErrorReply, ProtocolError, UnexpectedAnswer};
 use tidelog_tls::TlsError;
 use tidelog_wire::batch::BatchError;
 use tidelog_wire::codes::Coded;
-use tidelog_wire::ids::{ClusterId, Incarnation, LogId, NodeId, Offset};
+use tidelog_wire::ids::{ClusterId, Generation, Incarnation, LogId, NodeId, Offset};
 use tidelog_wire::records::{BuildError, RecordsError};
 
 /// Why an operation of the client failed. Cheap to clone, because all records of a batch share one
@@ -106,12 +106,12 @@ pub enum ClientError {
     /// The producer was closed. The record was not sent.
     #[error("E3116 the producer was closed; the record was not sent: create a new producer")]
     Closed,
-    /// The channel was deleted, and possibly created again. Nothing was done.
+    /// The channel has another generation than expected, for example because it was deleted and created again. Nothing was done.
     #[error(
-        "E3117 channel `{channel}` was deleted, and possibly created again, since it was opened; \
-         nothing was done: open it again"
+        "E3117 channel `{channel}` has generation {found}, expected generation {expected}; it may have been deleted and \
+         created again; nothing was done: if you mean this channel, open it again or name generation {found}"
     )]
-    ChannelChanged { channel: String },
+    ChannelChanged { channel: String, expected: Generation, found: Generation },
     /// The node sent the wrong kind of answer.
     #[error(transparent)]
     UnexpectedAnswer(UnexpectedAnswer),
@@ -246,8 +246,9 @@ impl ClientError {
             Self::WrongCluster { node, .. } | Self::ClusterReplaced { node, .. } => {
                 format!("node {node} belongs to another cluster")
             }
-            Self::UnknownChannel { channel } | Self::ChannelChanged { channel } => {
-                format!("channel `{channel}` was deleted")
+            Self::UnknownChannel { channel } => format!("channel `{channel}` was deleted"),
+            Self::ChannelChanged { channel, expected, found } => {
+                format!("channel `{channel}` has generation {found}, expected generation {expected}")
             }
             Self::EarlierFailed { cause } => cause.clone(),
             Self::Unreachable { .. } => "no node answers".to_owned(),

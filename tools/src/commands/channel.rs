@@ -38,6 +38,7 @@ pub(super) fn settings_table<'a>(all: impl Iterator<Item = &'a SettingInfo>) -> 
 
 fn setting_row(setting: &SettingInfo) -> Vec<String> {
     let note = match (setting.is_enforced, setting.is_set) {
+        (false, _) if setting.name.starts_with("local.retention.") => "no effect without an archive",
         (false, _) => "no effect",
         (true, true) => "",
         (true, false) => "default",

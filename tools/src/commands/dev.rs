@@ -26,7 +26,7 @@ use crate::files::{self, FolderLock};
 use crate::local::{self, BlockClaim, Layout, Shape};
 use crate::output::{Output, warn};
 use crate::profiles::{self, NATIVE_PORT};
-use crate::signals::interrupted;
+use crate::signals::next_signal;
 use crate::values::Server;
 use guard::{Guard, Leftovers};
 
@@ -34,8 +34,10 @@ use guard::{Guard, Leftovers};
 const KAFKA_PORT: u16 = 9092;
 /// Time between two checks whether a node still runs.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// So many lines of its log are shown for a node that has ended.
+/// At most so many lines of its log are shown for a node that has ended.
 const LOG_LINES: usize = 3;
+/// They come from so many bytes at the end of the log.
+const LOG_BYTES: u64 = 4 << 10;
 /// A single node has no rival, so it need not wait before it elects itself.
 const QUICK_ELECTION: [&str; 3] =
     ["--raft-heartbeat-ticks=1", "--raft-election-ticks-min=2", "--raft-election-ticks-max=3"];
@@ -66,7 +68,7 @@ pub(crate) struct Dev {
 
 pub(crate) async fn run(dev: Dev, output: &Output) -> Result<()> {
     // First, so that no signal ends the process while it has something to clean up.
-    let interrupted = interrupted();
+    let interrupted = next_signal();
     let server = server_program(&dev.server, dev.dir.as_deref())?;
     let (shape, _claim) = dev.shape()?;
     let (leftovers, _lock) = take_directory(dev.dir.as_deref())?;
@@ -129,7 +131,7 @@ async fn serve(
     dir: &Path,
     shape: Shape,
     server: &Path,
-    interrupted: impl Future<Output = std::io::Result<()>>,
+    interrupted: impl Future<Output = std::io::Result<i32>>,
     output: &Output,
 ) -> Result<()> {
     let mut interrupted = pin!(interrupted);
@@ -149,7 +151,7 @@ async fn serve(
         // Standard output belongs to the command.
         output.set_answered();
         let result = child::run(program, arguments, &addresses.variables(), interrupted).await;
-        warn_of_ended_nodes(&layout);
+        warn_of_ended_nodes(&layout, dev.dir.is_none());
         return result;
     }
 
@@ -159,8 +161,8 @@ async fn serve(
     });
     addresses.show(dir, dev.dir.is_none(), is_found, output);
     tokio::select! {
-        signalled = interrupted => signalled.map_err(|source| CliError::Runtime { source }),
-        failure = all_nodes_ended(dir) => Err(failure),
+        signalled = interrupted => signalled.map(drop).map_err(|source| CliError::Runtime { source }),
+        failure = all_nodes_ended(dir, dev.dir.is_none()) => Err(failure),
     }
 }
 
@@ -173,7 +175,7 @@ fn with_advice(error: CliError) -> CliError {
 }
 
 /// Completes when no node runs, and no command such as `restart-node` is about to start one.
-async fn all_nodes_ended(dir: &Path) -> CliError {
+async fn all_nodes_ended(dir: &Path, is_temporary: bool) -> CliError {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let layout = match Layout::existing(dir) {
@@ -182,20 +184,34 @@ async fn all_nodes_ended(dir: &Path) -> CliError {
         };
         let is_stopped = || matches!(layout.check_runs(), Err(CliError::ClusterStopped { .. }));
         if is_stopped() && matches!(files::is_locked(dir), Ok(false)) && is_stopped() {
-            return ended(&layout, layout.nodes().next().unwrap_or(0));
+            return ended(&layout, layout.nodes().next().unwrap_or(0), is_temporary);
         }
     }
 }
 
 /// The command may not notice that a node has crashed, and its log is about to be removed.
-fn warn_of_ended_nodes(layout: &Layout) {
+fn warn_of_ended_nodes(layout: &Layout, is_temporary: bool) {
     for node in layout.nodes().filter(|node| matches!(layout.process(*node).running(), Ok(None))) {
-        warn(&ended(layout, node).to_string());
+        warn(&ended(layout, node, is_temporary).to_string());
     }
 }
 
-fn ended(layout: &Layout, node: u64) -> CliError {
-    CliError::DevNodeEnded { node, last_lines: files::last_lines(&layout.process(node).log(), LOG_LINES) }
+/// Quotes the last lines of the log without those of level INFO. If none remains, it quotes the last line.
+fn ended(layout: &Layout, node: u64, is_temporary: bool) -> CliError {
+    let log = layout.process(node).log();
+    let text = files::tail(&log, LOG_BYTES).unwrap_or_default();
+    let last = text.lines().skip(text.lines().count().saturating_sub(LOG_LINES));
+    let mut lines: Vec<&str> = last.filter(|line| line.split_whitespace().nth(1) != Some("INFO")).collect();
+    if lines.is_empty() {
+        lines.extend(text.lines().next_back());
+    }
+
+    let advice = if is_temporary {
+        "repeat with --dir to keep the whole log".to_owned()
+    } else {
+        format!("the whole log is {}", log.display())
+    };
+    CliError::DevNodeEnded { node, last_lines: lines.join(" | "), advice }
 }
 
 /// How clients reach the cluster.

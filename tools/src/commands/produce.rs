@@ -13,6 +13,7 @@ pub(crate) mod syntax;
 
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +27,8 @@ use tokio::time::Instant;
 use crate::error::{CliError, Result};
 use crate::online::{self, Timeouts};
 use crate::output::{Failure, Output, warn};
-use crate::progress::{self, interrupted_or};
+use crate::progress::{self, interrupted_or, signal_or};
+use crate::signals::interrupted;
 use crate::values::{channel_name, header, positive_duration};
 use conditional::Condition;
 use input::{InputError, Line, Problem, read_ahead};
@@ -99,14 +101,15 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
         refuse_if(!is_copy && produce.shape.repartition, "--repartition needs --format json")?;
 
         let lines = produce.input.open()?;
-        online::wait_for_answer(client, profile).await?;
+        let mut signal = pin!(interrupted());
+        signal_or(&mut signal, online::wait_for_answer(client, profile)).await?;
         if is_copy {
-            warn_of_new_timestamps(client, &produce.channel).await?;
+            signal_or(&mut signal, warn_of_new_timestamps(client, &produce.channel)).await?;
         }
 
         let mut chunks = read_ahead(lines, produce.shape.batch_records)?;
         if let Some(sent) =
-            produce.condition.send(client, &produce.channel, &produce.shape, &mut chunks).await?
+            produce.condition.send(client, &produce.channel, &produce.shape, &mut chunks, signal).await?
         {
             return Ok(sent);
         }
@@ -163,7 +166,7 @@ pub(crate) async fn send(
         compresses_large: shape.is_copy,
         ..ProducerOptions::default()
     };
-    let producer = client.producer(channel, options).await?;
+    let producer = interrupted_or(async { Ok(client.producer(channel, options).await?) }).await?;
     let started = Instant::now();
     let (pending, deliveries) = mpsc::channel(PENDING_MAX);
     let mut summary = Summary::default();

@@ -154,8 +154,12 @@ impl Answer for RestoreReport {
         }
 
         lines.extend(self.may_lack_dead_letters.map(|why| format!("DEAD LETTERS MAY BE MISSING: {why}")));
-        lines
-            .extend(self.may_lack_results.map(|why| format!("READERS MAY BE AHEAD OF THEIR RESULTS: {why}")));
+        lines.extend(self.may_lack_results.map(|why| {
+            format!(
+                "READERS MAY BE AHEAD OF THEIR RESULTS: {why}; if a reader writes its results to another channel, check that \
+                 they are there before you start it, or move it back (`tidelog group reset`, `tidelog cursor set`)"
+            )
+        }));
         lines.extend(self.positions.queues.queue_notes.iter().map(|note| format!("note: {note}")));
 
         let share_groups = self.positions.queues.share_groups;

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, high_watermark, number, output, tidelog};
+use crate::cluster::{Cluster, Process, high_watermark, number, output, tidelog};
 
 #[test]
 fn bench_latency_counts_every_record_draws_a_picture_and_deletes_its_channel() {
@@ -98,14 +98,11 @@ fn bench_kafka_reads_what_it_has_written_to_a_real_node() {
 fn bench_kafka_holds_idle_connections_during_a_round() {
     let cluster = Cluster::of(1);
     let line = "--servers BROKER --loads single --seconds 600 --idle-connections 40";
-    let mut bench = bench_kafka(&cluster, line).stdout(Stdio::null()).spawn().unwrap();
+    let _bench = Process::spawn(bench_kafka(&cluster, line).stdout(Stdio::null())).unwrap();
 
     cluster.wait_for(&["connections"], "the idle connections are open", |listed| {
         listed.to_string().matches("tidelog-bench").count() > 40
     });
-
-    bench.kill().unwrap();
-    bench.wait().unwrap();
 }
 
 #[test]

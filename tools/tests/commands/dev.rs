@@ -12,12 +12,12 @@ use serde_json::Value;
 
 use crate::cluster::{Sandbox, eventually, output, program, tidelog};
 
-/// A developer with a home and a folder for temporary files.
-struct Developer(tempfile::TempDir);
+/// A developer with a home and a folder for temporary files. Dropping it kills the processes in these folders.
+struct Developer(Sandbox);
 
 impl Developer {
     fn new() -> Self {
-        let developer = Self(tempfile::tempdir().unwrap());
+        let developer = Self(Sandbox::default());
         std::fs::create_dir(developer.temporary()).unwrap();
         developer
     }
@@ -146,6 +146,20 @@ fn after_sigterm_the_command_can_still_use_the_node_while_it_ends() {
     assert_eq!(developer.leftovers(), [""; 0]);
 }
 
+/// Regression: a command caught the signal and exited with 0. So did `tidelog dev`, and a cancelled test run passed.
+#[test]
+fn an_interrupted_run_does_not_exit_with_0() {
+    let developer = Developer::new();
+    let script = "trap 'exit 0' TERM; echo ready; while sleep 0.1; do :; done";
+    for (sent, exit_code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+        let (mut dev, _) = developer.start(&["dev", "--", "sh", "-c", script]);
+
+        signal(&dev, sent);
+
+        assert_eq!(dev.wait().unwrap().code(), Some(exit_code));
+    }
+}
+
 /// Story: SIGTERM ended the shell of a script, and the program that the shell had started ran on.
 #[test]
 fn after_sigterm_no_child_of_the_command_runs_on() {
@@ -215,7 +229,8 @@ fn a_taken_port_is_a_clear_error() {
     assert_eq!(developer.leftovers(), [""; 0]);
 }
 
-/// Story: a node died during a test, and `tidelog dev` removed its log without a word.
+/// Story: a node died during a test, and `tidelog dev` removed its log without a word. Later, lines of level INFO hid the
+/// warning in the message.
 #[test]
 fn the_end_of_a_node_is_reported() {
     let developer = Developer::new();
@@ -223,5 +238,6 @@ fn the_end_of_a_node_is_reported() {
     let ended = developer.script(&[], r#"$tidelog down --dir "$(dirname "$TIDELOG_PROFILE")""#);
 
     assert_eq!(ended.status.code(), Some(0));
-    assert!(String::from_utf8_lossy(&ended.stderr).contains("E3554 node 0"), "{ended:?}");
+    let errors = String::from_utf8_lossy(&ended.stderr);
+    assert!(errors.contains("E3554 node 0") && errors.matches(" INFO ").count() <= 1, "{errors}");
 }

@@ -113,12 +113,32 @@ fn if_end_stores_all_lines_at_that_offset_or_none() {
     );
     assert_eq!(append(&["--if-end", "0"], b"").1, Some(2), "it names no partition");
 
-    let (deleted, _) = append(&["--partition", "1", "--if-end", "2", "--generation", "999"], b"");
-    assert_eq!(deleted["code"], "E3117");
+    let (other, _) = append(&["--partition", "1", "--if-end", "2", "--generation", "999"], b"");
+    assert_eq!(other["code"], "E3117");
+    // Regression: the error said that the channel was deleted, but it never had this generation.
+    let error = other["error"].as_str().unwrap();
+    assert!(error.contains("expected generation 999") && !error.contains("was deleted"), "{error}");
     // Story: the error said that the lines before the bad one were stored, and advised to send only the rest.
     let (bad_line, _) = append(&["--partition", "1", "--if-end", "2", "--key-separator", ":"], b"ada:5\n7\n");
     assert_eq!(bad_line["code"], "E3555");
     assert_eq!(cluster.consume(&["accounts"]), b"100\n-30\n");
+}
+
+/// Regression: Ctrl-C killed `produce --if-end` while it read its input, so it printed no count.
+#[test]
+fn if_end_reports_an_interruption_of_its_input_and_stores_nothing() {
+    let cluster = Cluster::of(1);
+    cluster.create("accounts", &[]);
+    let mut producer = cluster.produce_with(&["accounts", "--if-end", "0"]);
+    // More than a pipe holds, so the command has begun to read.
+    producer.feed(format!("{}\n", "x".repeat(1_000)).repeat(2_000).as_bytes());
+
+    let (summary, exit_code) = producer.interrupt();
+
+    assert_eq!(exit_code, Some(1), "{summary}");
+    assert_eq!([&summary["code"], &summary["outcome"]], ["E3219", "not_committed"]);
+    assert_eq!(summary["records"], 0);
+    assert_eq!(cluster.consume(&["accounts"]), b"");
 }
 
 #[test]

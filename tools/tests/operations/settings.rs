@@ -32,6 +32,17 @@ fn a_channel_is_created_configured_and_described_with_settings() {
     cluster.refused(2, &["channel", "create", "other", "--set", "segment.ms"]);
 }
 
+/// Regression: `describe` said that a local limit had no effect, but not why.
+#[test]
+fn describe_says_that_a_local_limit_needs_an_archive() {
+    let cluster = Cluster::of(1);
+    cluster.json(&["channel", "create", "orders", "--set", "local.retention.ms=1000"]);
+
+    let (text, _) = cluster.printed(&["channel", "describe", "orders"]);
+
+    assert!(text.contains("no effect without an archive"), "{text}");
+}
+
 /// The channel has the limit from `logs.*`, because it has none of its own. The node removes its old
 /// records, and says which setting did not keep them.
 #[test]

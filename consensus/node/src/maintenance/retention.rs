@@ -205,16 +205,16 @@ impl Retention {
         if let RetentionAction::Gap { from, to } = due {
             // Before the proposal, because its outcome may get lost.
             let log = limited.log;
-            let catalogue = self.scheduler.node.catalogue();
+            let node = &self.scheduler.node;
+            let catalogue = node.catalogue();
+            let of = node.describe_log(log);
             tracing::error!(
                 %log, channel = catalogue.name_of(log.generation), %from, %to,
-                "E1254 {log:#}: removing the records {from}..{to}, although they may not be archived: the disks \
+                "E1254 {of}: removing the records {from}..{to}, although they may not be archived: the disks \
                  are full, and `archive.when_disk_full` is `remove`; make the archive available or add disk space"
             );
 
-            let node = &self.scheduler.node;
             let key = format!("archive-gap:{log}:{from}:{to}");
-            let of = node.describe_log(log);
             let text = format!(
                 "full disks force the removal of the offsets {from}..{to} in {of}, which may not be archived"
             );

@@ -91,7 +91,10 @@ async fn a_mistake_in_one_record_stores_no_other_and_leaves_the_key_unused() {
         assert_eq!(client.json("POST", BATCH, json!({ "records": [good, bad] })).await.refusal(), expected);
     }
 
-    assert_eq!(client.send("POST", &format!("{RAW}?generation=99"), b"x").await.refusal(), "409 E2105");
+    let other = client.send("POST", &format!("{RAW}?generation=99"), b"x").await;
+    // Regression: the error said that the channel was deleted, but it never had this generation.
+    assert!(other.body.contains("may have been deleted"), "{}", other.body);
+    assert_eq!(other.refusal(), "409 E2105");
     for (page, expected) in [("Origin", "403 E2254"), ("Referer", "415 E2256")] {
         let form = client.with(&format!("{page}: https://evil.example\r\nContent-Type: text/plain"));
         assert_eq!(form.send("POST", RAW, b"x").await.refusal(), expected);

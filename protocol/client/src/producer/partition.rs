@@ -445,8 +445,8 @@ impl Task {
 
         let cluster = &self.shared.client.cluster;
         let channel = &self.shared.channel;
-        if matches!(reply.code, ErrorCode::GenerationMismatch { .. }) {
-            return Setback::Final(ClientError::ChannelChanged { channel: channel.clone() });
+        if let ErrorCode::GenerationMismatch { asked: expected, current: found } = reply.code {
+            return Setback::Final(ClientError::ChannelChanged { channel: channel.clone(), expected, found });
         }
 
         match reply.retry {

@@ -46,8 +46,13 @@ pub(super) fn jobs_of(
     for TakenLog { log, bytes, acquired } in &taken.logs {
         let log = *log;
         let bytes = usize::try_from(*bytes).unwrap_or(usize::MAX);
-        if log.generation != request.generation || bytes > payload.len() {
-            return Err(wrong(format!("{log:#} is of another channel, or lacks some of its {bytes} bytes")));
+        if log.generation != request.generation {
+            return Err(wrong(format!("it has {log:#}, but the worker asked for channel `{channel}`")));
+        }
+
+        let place = || format!("partition {} of channel `{channel}`", log.partition);
+        if bytes > payload.len() {
+            return Err(wrong(format!("{} lacks some of its {bytes} bytes", place())));
         }
 
         let mut batches = payload.split_to(bytes);
@@ -62,7 +67,9 @@ pub(super) fn jobs_of(
                     node,
                     source,
                 })?
-                .ok_or_else(|| wrong(format!("offset {offset} of {log:#} is locked, but has no record")))?;
+                .ok_or_else(|| {
+                    wrong(format!("offset {offset} of {} is locked, but has no record", place()))
+                })?;
             let unreadable =
                 |source| ClientError::BadRecords { channel: channel.to_owned(), log, offset, source };
             for record in Records::of(&batch).map_err(unreadable)? {
@@ -75,14 +82,15 @@ pub(super) fn jobs_of(
                 let Some((_, deliveries)) = locked.next().filter(|(offset, _)| *offset == record.offset)
                 else {
                     return Err(wrong(format!(
-                        "offset {} of {log:#} is not the next locked one",
-                        record.offset
+                        "offset {} of {} is not the next locked one",
+                        record.offset,
+                        place()
                     )));
                 };
 
                 if jobs.len() == records_max {
                     return Err(wrong(format!(
-                        "it has more than the {records_max} records that were asked for"
+                        "it has more than the {records_max} records of channel `{channel}` that were asked for"
                     )));
                 }
 
@@ -93,12 +101,12 @@ pub(super) fn jobs_of(
         }
 
         if !batches.is_empty() {
-            return Err(wrong(format!("{log:#} has {} bytes after its locked records", batches.len())));
+            return Err(wrong(format!("{} has {} bytes after its locked records", place(), batches.len())));
         }
     }
 
     if !payload.is_empty() {
-        return Err(wrong(format!("{} bytes belong to no log", payload.len())));
+        return Err(wrong(format!("{} bytes belong to no partition of channel `{channel}`", payload.len())));
     }
     Ok(jobs)
 }
@@ -158,6 +166,16 @@ mod tests {
         {
             let read = read(batch(), &[(first, last, 1)], records_max);
             assert!(matches!(read, Err(ClientError::WrongRecords { .. })), "{first}..={last}: {read:?}");
+        }
+    }
+
+    /// Regression: the error had the generation of the channel, although the worker knows its name.
+    #[test]
+    fn an_error_about_wrong_records_names_the_channel_and_the_partition() {
+        for locked in [&[(10, 11, 1)][..], &[(10, 13, 1)], &[]] {
+            let message = read(batch(), locked, 9).unwrap_err().to_string();
+            assert!(message.starts_with("E3153 "), "{message}");
+            assert!(message.contains("partition 0 of channel `jobs`"), "{message}");
         }
     }
 

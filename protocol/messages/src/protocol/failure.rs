@@ -62,10 +62,9 @@ enum_table! {
         NotLeader { leader: Option<NodeId> } => "another node leads",
         /// No channel has this name, or no log has this id.
         UnknownChannel => "no such channel or partition",
-        /// The channel was deleted and created again with the same name. The generation in the request no
-        /// longer exists.
+        /// The channel has another generation than the request names. It may have been deleted and created again.
         GenerationMismatch { asked: Generation, current: Generation }
-            => "the channel was deleted and created again",
+            => "the channel has another generation",
         /// The offset in the request is outside of the log, which ends at the high watermark.
         OffsetOutOfRange { asked: Offset, start: Offset, end: Offset } => "the offset is outside of the log",
         /// The batch is larger than this node accepts.

@@ -323,7 +323,7 @@ impl Request {
             Self::Append(_) => "the forwarded request to append records",
             Self::Archive => "the request about the archive",
             Self::Backup { .. } => "the request for a step of a backup",
-            Self::Barrier { .. } => "the request for the barrier of a backup",
+            Self::Barrier { .. } => "the request to prepare a backup",
             Self::Health(_) => "the request about the health of the cluster",
             Self::Events(_) => "the request for events",
             Self::Usage(_) => "the request about usage",

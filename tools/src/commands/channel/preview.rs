@@ -74,10 +74,13 @@ pub(super) async fn announce(
 
     let facts = lines.into_iter().map(|line| ("warning", Some(line))).collect();
     confirm::ask(client, format!("Change {name}"), facts).await?;
-    if let Some(shown) = preview.iter().flat_map(|preview| &preview.channels).find(|one| one.name == name)
-        && client.channel(&name).await?.generation != shown.generation
-    {
-        return Err(ClientError::ChannelChanged { channel: name }.into());
+    if let Some(shown) = preview.iter().flat_map(|preview| &preview.channels).find(|one| one.name == name) {
+        let found = client.channel(&name).await?.generation;
+        if found != shown.generation {
+            return Err(
+                ClientError::ChannelChanged { channel: name, expected: shown.generation, found }.into()
+            );
+        }
     }
     Ok(preview)
 }

@@ -44,8 +44,8 @@ pub(crate) struct Target {
 
 impl Target {
     fn check(&self, found: Generation) -> Result<()> {
-        if self.generation.is_some_and(|asked| asked != found.get()) {
-            return Err(ClientError::ChannelChanged { channel: self.name.clone() }.into());
+        if let Some(expected) = self.generation.map(Generation).filter(|expected| *expected != found) {
+            return Err(ClientError::ChannelChanged { channel: self.name.clone(), expected, found }.into());
         }
         Ok(())
     }
@@ -200,8 +200,11 @@ pub(super) async fn purge(client: &Client, target: &Target, output: &Output) -> 
     if target.consent.is_needed() {
         target.ask(client, "Delete all records of", generation, Some(planned)).await?;
         // The trims would fail too, but could not tell that nothing was deleted.
-        if client.channel(name).await?.generation != generation {
-            return Err(ClientError::ChannelChanged { channel: name.clone() }.into());
+        let found = client.channel(name).await?.generation;
+        if found != generation {
+            return Err(
+                ClientError::ChannelChanged { channel: name.clone(), expected: generation, found }.into()
+            );
         }
     }
 

@@ -2,12 +2,14 @@
 //!
 //! - The command shares the terminal, the input and the output of `tidelog dev`, and decides its exit code.
 //! - A signal for `tidelog dev` asks the command to end. The nodes run on meanwhile, because its clean-up may need them.
+//! - An interrupted run never exits with 0, because a cancelled test has not passed.
 //! - A shell ends without its children. So the processes that the command leaves behind are asked next.
 //! - After a second signal or [`GRACE`], all of them are killed.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
+use std::pin::pin;
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::{CliError, Result};
 use crate::local::{has_ended, send_signal};
-use crate::signals::interrupted;
+use crate::signals::{SIGNAL_DELAY, interrupted};
 
 /// Time for the command to end after a signal.
 const GRACE: Duration = Duration::from_secs(10);
@@ -32,25 +34,34 @@ const SIGNALLED: i32 = 128;
 /// Runs the command with these `variables` in its environment, until it has ended.
 ///
 /// # Errors
-/// [`CliError::CommandFailed`] with its exit code, or [`CliError::NoCommand`].
+/// [`CliError::CommandFailed`] with its exit code, or [`CliError::NoCommand`]. If the command exits with 0 after a signal, the
+/// code is 128 plus the number of the signal.
 pub(super) async fn run(
     program: &OsStr,
     arguments: &[OsString],
     variables: &[(&str, OsString)],
-    signalled: impl Future<Output = io::Result<()>>,
+    signalled: impl Future<Output = io::Result<i32>>,
 ) -> Result<()> {
     let name = || program.to_string_lossy().into_owned();
     let spawned = Command::new(program).args(arguments).envs(variables.iter().cloned()).spawn();
     let mut child = spawned.map_err(|source| CliError::NoCommand { program: name(), source })?;
 
-    let ended = tokio::select! {
-        ended = child.wait() => ended,
-        _ = signalled => end(&mut child).await,
+    let mut signalled = pin!(signalled);
+    let (ended, signal) = tokio::select! {
+        ended = child.wait() => (ended, timeout(SIGNAL_DELAY, &mut signalled).await.ok()),
+        signal = &mut signalled => (end(&mut child).await, Some(signal)),
     };
-    match exit_code(ended.map_err(|source| CliError::Runtime { source })?) {
-        0 => Ok(()),
-        code => Err(CliError::CommandFailed { program: name(), code }),
-    }
+
+    let failed = |source| CliError::Runtime { source };
+    let (how, code) = match (exit_code(ended.map_err(failed)?), signal.transpose().map_err(failed)?) {
+        (0, None) => return Ok(()),
+        (0, Some(signal)) => (
+            format!("was interrupted by signal {signal}, so its exit code 0 does not count"),
+            u8::try_from(SIGNALLED + signal).unwrap_or(u8::MAX),
+        ),
+        (code, _) => (format!("has ended with exit code {code}"), code),
+    };
+    Err(CliError::CommandFailed { program: name(), how, code })
 }
 
 async fn end(child: &mut Child) -> io::Result<ExitStatus> {

@@ -2,17 +2,21 @@
 //!
 //! The command reads its whole input first, and sends it as one batch. So it stores all records or none, also if a line is wrong.
 
+use std::io;
+use std::pin::Pin;
+
 use clap::Args;
 use tidelog_client::{Client, ClientError, NewRecord};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_BYTES_MIN};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::syntax::refuse_if;
 use super::{Chunks, ProduceOutcome, Shape, Summary, shaped};
 use crate::error::{CliError, Result};
-use crate::progress::interrupted_or;
+use crate::progress::signal_or;
+use crate::signals::SIGNAL_DELAY;
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Condition {
@@ -36,16 +40,17 @@ impl Condition {
         channel: &str,
         shape: &Shape,
         chunks: &mut Chunks,
+        mut signal: Pin<&mut impl Future<Output = io::Result<()>>>,
     ) -> Result<Option<ProduceOutcome>> {
         let Some(end) = self.if_end.map(Offset) else { return Ok(None) };
-        let log = self.log(client, channel, shape.partition).await?;
-        let records = read_all(chunks, shape).await?;
+        let log = signal_or(&mut signal, self.log(client, channel, shape.partition)).await?;
+        let records = signal_or(&mut signal, read_all(chunks, shape)).await?;
         let sizes: Vec<u64> =
             records.iter().map(|record| record.value.as_ref().map_or(0, |value| wide(value.len()))).collect();
 
         let started = Instant::now();
         let mut appender = client.appender_of_log(channel, log);
-        let appended = interrupted_or(async { Ok(appender.append_if(end, records).await?) }).await;
+        let appended = signal_or(signal, async { Ok(appender.append_if(end, records).await?) }).await;
 
         let mut summary = Summary { seconds: started.elapsed().as_secs_f64(), ..Summary::default() };
         match &appended {
@@ -69,8 +74,9 @@ impl Condition {
         )?;
 
         let log = client.appender(channel, partition.unwrap_or(0)).await?.log();
-        if self.generation.map(Generation).is_some_and(|expected| expected != log.generation) {
-            return Err(ClientError::ChannelChanged { channel: channel.to_owned() }.into());
+        let found = log.generation;
+        if let Some(expected) = self.generation.map(Generation).filter(|expected| *expected != found) {
+            return Err(ClientError::ChannelChanged { channel: channel.to_owned(), expected, found }.into());
         }
         Ok(log)
     }
@@ -93,5 +99,8 @@ async fn read_all(chunks: &mut Chunks, shape: &Shape) -> Result<Vec<NewRecord>> 
             .into());
         }
     }
+
+    // Ctrl-C also ends the program that writes the input. A part of its output must not pass for the whole.
+    sleep(SIGNAL_DELAY).await;
     Ok(records)
 }

@@ -92,6 +92,12 @@ impl Answer for Summary {
                  these are stored twice.",
             );
         }
+        if self.has_unknown {
+            text.push_str(
+                "\nThe outcome of the records in flight is unknown: they may be stored. Check with `tidelog consume` \
+                 before you send them again.",
+            );
+        }
         text
     }
 }
@@ -134,6 +140,13 @@ mod tests {
         assert!(!summary.text().contains("twice"));
         summary.acknowledged(Partition(0), Offset(0), 1);
         assert!(summary.text().contains("twice"), "{}", summary.text());
+    }
+
+    /// Regression: Ctrl-C ended the wait for a majority. Only the JSON said that the records may be stored.
+    #[test]
+    fn the_text_says_if_the_outcome_is_unknown() {
+        assert!(!Summary::default().text().contains("unknown"));
+        assert!(Summary { has_unknown: true, ..Summary::default() }.text().contains("unknown"));
     }
 
     #[test]

@@ -235,7 +235,7 @@ fn settings_table(settings: Option<&[SettingInfo]>) -> Markup {
             tr data-key=(name) {
                 th scope="row" { code class=[(!is_set).then_some("faint")] { (name) } }
                 td { (setting_value(name, value)) }
-                td.faint { @if *is_set { "set" } @else { "default" } @if !is_enforced { ", no effect" } }
+                td.faint { @if *is_set { "set" } @else { "default" } @if !is_enforced { ", no effect" @if name.starts_with("local.retention.") { " without an archive" } } }
                 td.prose.faint { (prose(description(name))) }
             }
         }

@@ -71,7 +71,7 @@ impl Names {
             Some(name) => {
                 html! { a href=(link("channel", &[("name", name)])) { (name) } ", partition " (log.partition) }
             }
-            None => html! { "log " (log) },
+            None => html! { (format!("{log:#}")) },
         }
     }
 }
@@ -264,5 +264,20 @@ fn stored_backups(visit: &Visit, Backups { url, backups, omitted }: &Backups) ->
         (section("Backups", "`tidelog backup` takes a backup. `tidelog backup list` also checks that the segments of each backup exist."))
         (pager.table("Backups", &columns, &rows, if url.is_some() { "The store has no backup." } else { "Backups need an archive." }))
         @if *omitted > 0 { p.faint { "The store has " (text::counted(wide(*omitted), "more backup")) "." } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::{Generation, Partition};
+
+    use super::*;
+
+    /// Regression: the page said "log 8/3" if the channel was deleted, or hidden from the visitor.
+    #[test]
+    fn a_partition_of_an_unknown_channel_is_described_in_words() {
+        let log = LogId { generation: Generation(8), partition: Partition(3) };
+        let shown = Names(ChannelNames::new()).log(log).into_string();
+        assert_eq!(shown, "partition 3 of channel generation 8");
     }
 }
