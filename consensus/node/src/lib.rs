@@ -37,6 +37,8 @@ mod node;
 pub mod placement;
 pub mod runtime;
 #[cfg(test)]
+mod test_messages;
+#[cfg(test)]
 #[path = "../../state/src/test_transactions.rs"]
 mod test_transactions;
 pub mod unsafe_recovery;

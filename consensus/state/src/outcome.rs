@@ -457,3 +457,6 @@ encode_enum! {
         72 = Conflict { expected: Offset, end: Offset },
     }
 }
+
+#[cfg(test)]
+mod tests;

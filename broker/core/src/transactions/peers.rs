@@ -106,3 +106,74 @@ pub(super) fn decode(request: &[u8]) -> Option<Vec<(GroupId, Call)>> {
     let (_, calls) = <(u8, Vec<OpaqueBytes>)>::from_bytes(request).ok()?;
     calls.iter().map(|call| <(GroupId, Call)>::from_bytes(&call.0).ok()).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use tidelog_state::transactions::{Decision, Transaction, TransactionRefusal, TransactionScope};
+    use tidelog_wire::ids::{Generation, LogId, Partition, ProducerEpoch, ProducerId, TimestampMs};
+    use tidelog_wire::records::TransactionEnd;
+
+    use super::super::calls::Protocol;
+    use super::*;
+
+    const PRODUCER: ProducerEpoch = ProducerEpoch { id: ProducerId(3), epoch: 4 };
+
+    const fn log(partition: u32) -> LogId {
+        LogId { generation: Generation(7), partition: Partition(partition) }
+    }
+
+    #[test]
+    fn version_2_bytes_of_calls_never_change() {
+        let enter = |protocol, confirms| {
+            let logs = [(log(1), GroupId(5))].into();
+            let consumers = [("billing".to_owned(), GroupId(6))].into();
+            let wanted = TransactionScope { logs, consumers };
+            Call::Enter { id: "shop".to_owned(), producer: PRODUCER, protocol, wanted, confirms }
+        };
+        let finish = |end| {
+            let time = TimestampMs(9);
+            let decision = Decision { coordinator: GroupId(2), number: 8, producer: PRODUCER.id, end, time };
+            Call::Finish { decision, logs: [log(1), log(2)].into() }
+        };
+        let calls = [
+            enter(Protocol::Old, true),
+            enter(Protocol::New, false),
+            finish(TransactionEnd::Aborted),
+            finish(TransactionEnd::Committed),
+            Call::Overdue { id: "shop".to_owned(), number: 8 },
+            Call::Abandon(PRODUCER.id),
+        ];
+
+        // The sender needs a running node. So the test builds the RPC, and the decoder of the receiver checks it.
+        let calls = calls.map(|call| (GroupId(1), call)).to_vec();
+        let encoded: Vec<_> = calls.iter().map(|call| OpaqueBytes(call.to_bytes())).collect();
+        let bytes = (FIRST_BYTE, encoded).to_bytes().to_vec();
+        assert_eq!(bytes, include_bytes!("../../testdata/format-2/peer-transaction-calls.bin"));
+        assert_eq!(decode(&bytes), Some(calls));
+    }
+
+    #[test]
+    fn version_2_bytes_of_replies_never_change() {
+        let transaction = Transaction {
+            id: "shop".to_owned(),
+            producer: PRODUCER,
+            coordinator: GroupId(2),
+            number: 8,
+            timeout_ms: 60_000,
+            opened: TimestampMs(9),
+        };
+        let replies = vec![
+            Reply::Entered { transaction, missing: [log(1)].into(), aborted_in: [log(2)].into() },
+            Reply::Finished { moved: [(log(1), GroupId(5))].into() },
+            Reply::Pending,
+            Reply::Past,
+            Reply::Refused(TransactionRefusal::Fenced),
+            Reply::Retry(None),
+            Reply::Retry(Some(NodeId(6))),
+        ];
+
+        let bytes = replies.to_bytes().to_vec();
+        assert_eq!(bytes, include_bytes!("../../testdata/format-2/peer-transaction-replies.bin"));
+        assert_eq!(Vec::<Reply>::from_bytes(&bytes), Ok(replies));
+    }
+}

@@ -165,3 +165,32 @@ fn committed(raft_log: &dyn RaftLog, status: &GroupStatus) -> Option<(RaftIndex,
     let in_memory = (status.durable.index <= status.committed).then_some(status.durable);
     Some((commit, stored.max(in_memory).unwrap_or_default()))
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::test_messages::encode_all;
+
+    #[test]
+    fn version_2_bytes_of_copies_and_their_request_never_change() {
+        let entry = |index, kind| SentEntry {
+            index: RaftIndex(index),
+            term: Term(2),
+            kind,
+            context: OpaqueBytes(Bytes::from_static(b"context")),
+            data: OpaqueBytes(Bytes::from_static(b"data")),
+        };
+        let wanted = vec![(RaftIndex(3), Some(entry(3, Kind::Normal))), (RaftIndex(4), None)];
+        let request = CopyRequest { group: GroupId(1), wanted };
+        let copies = Copies {
+            entries: vec![entry(3, Kind::Normal), entry(4, Kind::ConfChange), entry(5, Kind::ConfChangeV2)],
+            commit: RaftIndex(6),
+            newest_committed: (RaftIndex(7), Term(8)),
+        };
+
+        let bytes = [encode_all(&[request]), encode_all(&[copies, Copies::default()])].concat();
+        assert_eq!(bytes, include_bytes!("../../testdata/format-2/peer-copies.bin"));
+    }
+}

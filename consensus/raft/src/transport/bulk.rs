@@ -443,3 +443,21 @@ async fn answer(
     }
     Ok(gathered.freeze())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_2_bytes_of_the_heads_of_requests_and_answers_never_change() {
+        let heads =
+            [(Kind::Transfer.head(), 3, 4), (Kind::Rpc.head(), 5, 0), (SERVED, 0, 6), (REFUSED, 7, 0)];
+        let mut bytes = Vec::new();
+        for (kind, length, position) in heads {
+            let encoded = head(kind, length, position);
+            assert_eq!(decode_head(&encoded, NodeId(1), "head").unwrap(), (kind, (length, position)));
+            bytes.extend_from_slice(&encoded);
+        }
+        assert_eq!(bytes, include_bytes!("../../testdata/format-2/peer-rpc-heads.bin"));
+    }
+}

@@ -94,3 +94,18 @@ impl TransportState {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_2_bytes_of_echoes_never_change() {
+        let echoes = [encode(7, b""), encode(7, b"payload")];
+        let bytes = echoes.concat();
+        assert_eq!(bytes, include_bytes!("../../testdata/format-2/peer-echoes.bin"));
+        for echo in &echoes {
+            assert_eq!(number(NodeId(1), echo).unwrap(), 7);
+        }
+    }
+}

@@ -273,3 +273,15 @@ impl TransportError {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_2_close_codes_never_change() {
+        let codes = [STOPPING, REFUSED, PROTOCOL, DUPLICATE, REPLACED, ID_TAKEN];
+        let bytes = codes.map(|code| u8::try_from(code.into_inner()).unwrap()).to_vec();
+        assert_eq!(bytes, include_bytes!("../../testdata/format-2/peer-close-codes.bin"));
+    }
+}

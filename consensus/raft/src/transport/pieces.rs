@@ -83,7 +83,7 @@ fn begin_field(out: &mut Vec<u8>, tag: u8, mut length: u64) {
 
 #[cfg(test)]
 mod tests {
-    use raft::eraftpb::Entry;
+    use raft::eraftpb::{Entry, EntryType, MessageType};
 
     use super::*;
 
@@ -102,5 +102,63 @@ mod tests {
         assert_eq!(pieces.bytes(), message.write_to_bytes().unwrap().len());
         let places: Vec<_> = [&pieces.0[1], &pieces.0[3]].map(|piece| piece.as_ptr()).into();
         assert_eq!(places, [entries[1].data.as_ptr(), entries[3].data.as_ptr()]);
+    }
+
+    /// The crate `raft` defines these bytes, so an update of that crate could change them.
+    #[test]
+    fn version_2_bytes_of_raft_messages_never_change() {
+        let data = Bytes::from_static(b"data");
+        let context = Bytes::from_static(b"context");
+        let entry = |(index, kind)| {
+            let mut entry =
+                Entry { index, term: 3, data: data.clone(), context: context.clone(), ..Entry::default() };
+            entry.set_entry_type(kind);
+            entry
+        };
+        let entry_types = [EntryType::EntryNormal, EntryType::EntryConfChange, EntryType::EntryConfChangeV2];
+        let entries: Vec<_> = (6..).zip(entry_types).map(entry).collect();
+
+        let mut sample =
+            Message { to: 2, from: 1, term: 3, log_term: 4, index: 5, commit: 9, ..Message::default() };
+        sample.commit_term = 10;
+        sample.request_snapshot = 11;
+        sample.reject = true;
+        sample.reject_hint = 12;
+        sample.context = context;
+        sample.set_entries(entries.into());
+        sample.mut_snapshot().data = data;
+
+        let metadata = sample.mut_snapshot().mut_metadata();
+        metadata.index = 13;
+        metadata.term = 14;
+
+        let members = metadata.mut_conf_state();
+        members.voters = vec![1, 2];
+        members.learners = vec![3];
+        members.voters_outgoing = vec![4];
+        members.learners_next = vec![5];
+        members.auto_leave = true;
+
+        let mut bytes = Vec::new();
+        for kind in [
+            MessageType::MsgAppend,
+            MessageType::MsgAppendResponse,
+            MessageType::MsgRequestVote,
+            MessageType::MsgRequestVoteResponse,
+            MessageType::MsgRequestPreVote,
+            MessageType::MsgRequestPreVoteResponse,
+            MessageType::MsgSnapshot,
+            MessageType::MsgHeartbeat,
+            MessageType::MsgHeartbeatResponse,
+            MessageType::MsgTimeoutNow,
+            MessageType::MsgReadIndex,
+            MessageType::MsgReadIndexResp,
+        ] {
+            sample.set_msg_type(kind);
+            let encoded = Pieces::of(sample.clone()).unwrap().joined();
+            assert_eq!(Message::parse_from_carllerche_bytes(&encoded).unwrap(), sample);
+            bytes.extend_from_slice(&encoded);
+        }
+        assert_eq!(bytes, include_bytes!("../../testdata/format-2/peer-raft-messages.bin"));
     }
 }

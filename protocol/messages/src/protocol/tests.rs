@@ -7,6 +7,7 @@ mod certificates;
 mod clients;
 mod copies;
 mod copy_keys;
+mod forwarding;
 mod keys;
 mod mirrors;
 mod monitoring;

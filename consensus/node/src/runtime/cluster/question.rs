@@ -177,3 +177,6 @@ impl NodeHandle {
         .await
     }
 }
+
+#[cfg(test)]
+mod tests;

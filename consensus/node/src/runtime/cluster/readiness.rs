@@ -156,9 +156,9 @@ mod tests {
     use tidelog_wire::ids::{RaftIndex, ReplicaId};
 
     use super::*;
+    use crate::test_messages::encode_all;
 
-    #[test]
-    fn answers_survive_encoding_and_invalid_ones_are_refused() {
+    fn samples() -> Vec<LeaderReport> {
         let report = |group, voter, settled| LeaderReport {
             group: GroupId(group),
             replica: ReplicaId(7),
@@ -168,7 +168,18 @@ mod tests {
             committed: RaftIndex(1 << 40),
         };
 
-        let all = vec![report(0, true, true), report(1, false, true), report(9, true, false)];
+        vec![report(0, true, true), report(1, false, true), report(9, true, false)]
+    }
+
+    #[test]
+    fn version_2_bytes_of_leader_reports_never_change() {
+        let bytes = encode_all(&[samples()]);
+        assert_eq!(bytes, include_bytes!("../../../testdata/format-2/peer-leader-reports.bin"));
+    }
+
+    #[test]
+    fn answers_survive_encoding_and_invalid_ones_are_refused() {
+        let all = samples();
         let decode = |bytes: &[u8]| Vec::<LeaderReport>::from_bytes(bytes).ok();
         let bytes = all.to_bytes();
         assert_eq!(decode(&bytes), Some(all));

@@ -161,3 +161,18 @@ pub(in crate::runtime) fn damaged_groups(readers: &LogReaders, catalogue: &Catal
         .filter_map(|log| group_of(log, catalogue, readers))
         .collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_messages::encode_all;
+
+    #[test]
+    fn version_2_bytes_of_a_predecessor_never_change() {
+        let bytes = encode_all(&[
+            Predecessor { is_current: true, replicas: [(GroupId(7), ReplicaId(9))].into() },
+            Predecessor { is_current: false, replicas: BTreeMap::new() },
+        ]);
+        assert_eq!(bytes, include_bytes!("../../../testdata/format-2/peer-predecessor.bin"));
+    }
+}

@@ -206,6 +206,7 @@ mod tests {
     use tidelog_wire::ids::GroupId;
 
     use super::*;
+    use crate::test_messages::encode_all;
 
     fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
         ids.iter().copied().map(NodeId).collect()
@@ -264,5 +265,19 @@ mod tests {
             verdict(0, 10, &[one, two, (3, empty(13, &[0, 1, 2, 3]))]),
             FoundingAction::Found(founders)
         );
+    }
+
+    #[test]
+    fn version_2_bytes_of_standings_never_change() {
+        // A new catalogue would have the newest format, which may change.
+        let catalogue = include_bytes!("../../../../state/testdata/format-1/catalogue.bin");
+        let founders = Genesis::of(&Catalogue::decode(catalogue).unwrap()).founders;
+        let zones = ["east".to_owned(), "west".to_owned()].into();
+        let bytes = encode_all(&[
+            Standing::Empty { incarnation: Incarnation(11), hosts: nodes(&[0, 1]), zones },
+            Standing::Founder(Genesis { catalogue: Bytes::from_static(catalogue), founders }),
+            Standing::Member,
+        ]);
+        assert_eq!(bytes, include_bytes!("../../../testdata/format-2/peer-standings.bin"));
     }
 }

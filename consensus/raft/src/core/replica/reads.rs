@@ -129,4 +129,13 @@ mod tests {
         assert_eq!(reads.answered(&contexts[0]), []);
         assert_eq!(reads.answered(&contexts[2]), [Token(2)]);
     }
+
+    #[test]
+    fn version_2_bytes_of_the_context_of_a_round_never_change() {
+        let mut reads = Reads::new(ReplicaId(1), BootEpoch(4), 2, 8);
+        reads.ask(Token(1));
+        let bytes = reads.begin().unwrap().to_vec();
+        assert_eq!(bytes, include_bytes!("../../../testdata/format-2/peer-read-context.bin"));
+        assert_eq!(reads.answered(&bytes), [Token(1)]);
+    }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tidelog_engine::replica::{Checkpoint, Members};
+use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{Chain, ClusterId, Generation, GroupId, LogId, NodeId, Offset, Partition, ReplicaId};
 
 use super::super::*;
@@ -68,6 +69,26 @@ fn the_bytes_of_a_request_for_a_copy_never_change() {
     let bytes = include_bytes!("../../../testdata/format-2/snapshot/request-copy.bin");
     assert_eq!(&request.encode()[..], bytes);
     assert_eq!(SnapshotRequest::decode(bytes), Ok(request));
+}
+
+#[test]
+fn version_2_bytes_of_the_other_requests_and_of_a_description_never_change() {
+    let log = LogId { generation: Generation(7), partition: Partition(2) };
+    let description = SnapshotPart::Description { log, base: Offset(10) };
+    let mut bytes = Vec::new();
+    for part in [SnapshotPart::Manifest, SnapshotPart::Newest, description] {
+        let request = SnapshotRequest { group: GroupId(1), digest: 61, part };
+        let encoded = request.encode();
+        assert_eq!(SnapshotRequest::decode(&encoded), Ok(request));
+        bytes.extend_from_slice(&encoded);
+    }
+
+    let digest = Some(Field::from_bytes(&[1, 2, 3, 4, 5, 6, 7, 8]).unwrap());
+    let compacted = SegmentFile { digest, ..format_1_manifest().logs[0].files[0] };
+    let answer = compacted.to_bytes();
+    assert_eq!(SegmentFile::from_bytes(&answer), Ok(compacted));
+    bytes.extend_from_slice(&answer);
+    assert_eq!(bytes, include_bytes!("../../../testdata/format-2/peer-snapshot-parts.bin"));
 }
 
 #[test]

@@ -38,6 +38,32 @@ fn format_1_frame_bytes_never_change() {
 }
 
 #[test]
+fn version_2_bytes_of_each_lane_and_kind_of_frame_never_change() {
+    let mut bytes = Vec::new();
+    for lane in [Lane::Control, Lane::Append] {
+        assert_eq!(lane_of(lane_head(lane)), Some(lane));
+        bytes.extend(lane_head(lane));
+    }
+    for kind in [Kind::Raft(GroupId(7)), Kind::EchoRequest, Kind::EchoResponse, Kind::DiskFull] {
+        let head = encode_head(kind, 9).unwrap();
+        assert_eq!(decode_head(*head.first_chunk().unwrap(), NodeId(1)).unwrap(), (9, kind));
+        bytes.extend_from_slice(&head);
+    }
+    assert_eq!(bytes, include_bytes!("../../../testdata/format-2/peer-frame-kinds.bin"));
+}
+
+#[test]
+fn version_2_bytes_about_a_full_disk_never_change() {
+    let mut bytes = Vec::new();
+    for fullness in [Fullness::Exhausted, Fullness::Full { letter_bytes: 5_000_001 }] {
+        let message = fullness.encode();
+        assert_eq!(Fullness::decode(&message), fullness);
+        bytes.extend_from_slice(&message);
+    }
+    assert_eq!(bytes, include_bytes!("../../../testdata/format-2/peer-full-disk.bin"));
+}
+
+#[test]
 fn frames_of_an_unknown_kind_are_refused() {
     for kind in [Kind::Raft(GroupId(7)), Kind::EchoRequest, Kind::EchoResponse, Kind::DiskFull] {
         let mut head: [u8; FRAME_HEAD] = *encode_head(kind, 0).unwrap().first_chunk().unwrap();

@@ -1,13 +1,13 @@
 //! Encoding of requests and answers.
 
 use super::*;
+use crate::test_messages::encode_all;
 
-#[test]
-fn answers_survive_encoding_and_invalid_bytes_do_not_panic() {
+fn outcomes() -> Vec<ForwardOutcome> {
     let reason = || "why".to_owned();
     let generation = tidelog_wire::ids::Generation(4);
     let applied = |outcome| ForwardOutcome::Applied { outcome, replica: None };
-    let all = [
+    vec![
         ForwardOutcome::Applied { outcome: Outcome::NodeRegistered, replica: Some(ReplicaId(9)) },
         applied(Outcome::ProducerMinted(tidelog_wire::ids::ProducerId(8))),
         applied(Outcome::ChannelsCreated(vec![Ok(generation), Err(Refusal::ChannelExists { generation })])),
@@ -18,9 +18,18 @@ fn answers_survive_encoding_and_invalid_bytes_do_not_panic() {
         ForwardOutcome::NotLeader(Some(NodeId(7))),
         ForwardOutcome::NotNow { reason: reason() },
         ForwardOutcome::Unknown { reason: reason() },
-    ];
+    ]
+}
 
-    for asked in all {
+#[test]
+fn version_2_bytes_of_forward_outcomes_never_change() {
+    let bytes = encode_all(&outcomes());
+    assert_eq!(bytes, include_bytes!("../../../../testdata/format-2/peer-forward-outcomes.bin"));
+}
+
+#[test]
+fn answers_survive_encoding_and_invalid_bytes_do_not_panic() {
+    for asked in outcomes() {
         assert_eq!(ForwardOutcome::of_answer(Ok(asked.encode())), asked);
     }
 
