@@ -75,6 +75,12 @@ def test_a_first_cluster(follow):
     assert "nobody" in printed
 
 
+def test_a_first_cluster_goes_on_after_readme(follow):
+    """Regression: both pages use one folder, and created channels with the same names in it."""
+    follow("README.md")
+    assert "nobody" in follow("docs/start/first-cluster.md")
+
+
 def test_each_linked_figure_of_readme_is_in_its_page():
     """Regression: README said 61 s, and the page that it linked said 62 s."""
     links = re.findall(r"\[([^\]]*\d[^\]]*)\]\((docs/[^)#]*\.md)[^)]*\)", (ROOT / "README.md").read_text())
