@@ -9,7 +9,7 @@ Writes three files to tools/testdata/releases/VERSION/:
     SHA256SUMS      checksums of these two, and of all golden files
 
 1. The script uses as many features as it can, and notes what it writes. The expected results come from these notes, not
-   from the cluster.
+   from the cluster. Only the text of one audit record and the name of the scheduled backup come from the cluster.
 2. It takes a backup, and restarts the node.
 3. It makes more changes, kills the node, and puts the older segments back. So only the raft log has these changes, as
    after a power cut.
@@ -21,6 +21,7 @@ are constants. None of its records expires within 100 years.
 import argparse
 import base64
 import collections
+import datetime
 import gzip
 import hashlib
 import json
@@ -41,6 +42,8 @@ CENTURY_MS = 100 * 365 * 86_400_000
 SMALL_SEGMENTS = {"segment.bytes": 4096}
 PASSWORDS = {"shop": "only-for-the-sample"}
 BACKUP = "release"
+AUDIT_LOG = "__tidelog_audit"
+BUNDLED_PARTITIONS = 6
 RETIRED_KEY, MASTER_KEY = (base64.b64encode(bytes([number] * 32)).decode() for number in (1, 2))
 # The cluster stores the URL of its archive, so that is the same on every machine.
 ARCHIVE = pathlib.Path("/tmp/tidelog-sample/archive")
@@ -93,6 +96,13 @@ class Writer:
         self.cluster.run("produce", channel, *options, given="\n".join(lines))
         for line in lines:
             self.note(channel, partition, key=line.split(",")[0], value=line)
+
+    def send_on_condition(self, channel, value):
+        """Appends `value` at the end of the channel. A second append with the same condition must store nothing."""
+        append = ["produce", channel, "--if-end", self.ends[channel, 0]]
+        self.cluster.run(*append, given=value)
+        self.note(channel, 0, value=value)
+        assert "E3124" in self.cluster.attempt(*append, given="in conflict").stderr
 
     def set_cursor(self, channel, name, offset):
         self.cluster.run("cursor", "set", channel, name, offset)
@@ -152,6 +162,9 @@ def write_channels(writer):
         writer.delete(name)
     writer.create("recreated", {"message.timestamp.type": "LogAppendTime"})
     writer.send("recreated", 3)
+
+    writer.create("accounts", {"conditional.append.enable": "true"})
+    writer.send_on_condition("accounts", "100")
 
 
 def write_compacted(writer):
@@ -272,6 +285,25 @@ def write_access(writer):
     writer.revoked.append({"id": issued["id"], "note": "client laptop: stolen"})
 
 
+def write_schedule(cluster):
+    """A schedule in the cluster settings, and its first backup. Returns the name of that backup."""
+    cluster.run("cluster", "config", "set", "archive.backup_hours=8760", "archive.backup_keep_days=0")
+    [backup] = until("the scheduled backup", lambda: cluster.json("backup", "list")["backups"])
+    return backup["name"]
+
+
+def keep_audit_log(cluster):
+    """Extends its retention. Returns the record about a deletion, whose time and text only the cluster knows."""
+    cluster.run("channel", "configure", AUDIT_LOG, f"--set=retention.ms={CENTURY_MS}")
+
+    def deletions():
+        changes = cluster.records(AUDIT_LOG, "--partition", 0)
+        return [change for change in changes if "deleted channel `deleted`" in change["value"]]
+
+    record = until("the audit record of a deletion", deletions)[0]
+    return {"offset": record["offset"], "value": record["value"]}
+
+
 def write_cluster_state(writer):
     """Changes what belongs to the cluster, and so is in no restore. Returns the checks."""
     writer.cluster.run("cluster", "zone", "add", "c")
@@ -279,11 +311,38 @@ def write_cluster_state(writer):
     events = among(
         *[{"kind": kind, "actor": "client:client"} for kind in ["channel", "group", "access", "member", "backup"]]
     )
+    backups = [{"name": name, "missing_checkpoints": 0} for name in [write_schedule(writer.cluster), BACKUP]]
+    audit_record = keep_audit_log(writer.cluster)
+    # The first setting is in a checkpoint. `write_to_raft_log_only` changes the second.
+    values = {"archive.backup_keep_days": "0", "oidc.user_prefix": "sample."}
+    settings = among(*[{"key": key, "value": value, "source": "cluster"} for key, value in values.items()])
     return [
         (["cluster", "zone", "list"], [{"zones": zones}]),
         (["events", "--count", "200"], [{"events": events}]),
-        (["backup", "list"], [{"backups": [{"name": BACKUP, "missing_checkpoints": 0}]}]),
+        (["backup", "list"], [{"backups": backups}]),
+        (["consume", AUDIT_LOG, "--partition", "0"], among(audit_record)),
+        (["cluster", "config"], [{"settings": settings}]),
     ]
+
+
+def write_bundle(writer):
+    """Sends a small batch to each partition, until some of these batches have shared a raft entry."""
+    cluster = writer.cluster
+    writer.create("bundled", {}, partitions=BUNDLED_PARTITIONS)
+    producer = cluster.kafka.producer({"linger.ms": 200})
+
+    def entries():
+        indexes = re.findall(r"(?m)^tidelog_raft_last_index\{.*\} (\d+)$", cluster.get(0, "/metrics"))
+        return sum(map(int, indexes))
+
+    def has_bundled():
+        before = entries()
+        send(producer, [{"partition": number} for number in range(BUNDLED_PARTITIONS)], topic="bundled", value="small")
+        for partition in range(BUNDLED_PARTITIONS):
+            writer.note("bundled", partition, value="small")
+        return 0 < entries() - before < BUNDLED_PARTITIONS
+
+    until("a bundle", has_bundled)
 
 
 def write_to_raft_log_only(writer, data, spare):
@@ -296,6 +355,10 @@ def write_to_raft_log_only(writer, data, spare):
     writer.set_cursor("orders", "second", 5)
     writer.commit("billing", "orders", 100)
     writer.allow("user:shop", "read", "group:billing")
+    writer.send_on_condition("accounts", "-70")
+    write_bundle(writer)
+    # Not a key of the archive, because its change causes checkpoints.
+    writer.cluster.run("cluster", "config", "set", "oidc.user_prefix=sample.")
     writer.cluster.kill(0)
     assert set(data.glob("checkpoints/**/*")) == before, "the node wrote a checkpoint meanwhile; repeat the command"
     shutil.rmtree(data / "logs")
@@ -323,7 +386,7 @@ def pack(folders, forbidden, path):
 
 
 def write_sample(programs, scratch, path):
-    """Returns the checks for the data directory, and those for a restore."""
+    """Returns the checks for the data directory, those for a restore, and the time at which the archive ends."""
     with Cluster(scratch, programs) as cluster:
         archive, data = ARCHIVE, cluster.data(0)
         archive.mkdir(parents=True)
@@ -343,21 +406,26 @@ def write_sample(programs, scratch, path):
         of_cluster = write_cluster_state(writer)
         cluster.run("backup", "--name", BACKUP)
         restored = list(writer.checks())
+        # The backup has the state of the schedule. In the data directory, a schedule would tie tests to the date.
+        cluster.run("cluster", "config", "set", "archive.backup_hours=0")
         cluster.down()
         cluster.up()
         write_to_raft_log_only(writer, data, scratch / "logs")
+        lost_at = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=1)
+        assert any(archive.glob("**/coverage/0.json")), "the archive has no coverage report"
         pack([data, archive], [str(scratch), str(programs), str(ROOT), "PRIVATE KEY", MASTER_KEY], path)
         # A member cannot leave its group without a node.
         cluster.up()
         for member in members:
             member.close()
-    return [*writer.checks(), *of_cluster], restored
+    return [*writer.checks(), *of_cluster], restored, f"{lost_at:%Y-%m-%dT%H:%M:%SZ}"
 
 
-def write_expected(programs, directory, restored, path):
+def write_expected(programs, directory, restored, lost_at, path):
     reference = run(programs / "tidelogd", "--print-config-reference")
     facts = {
         "backup": BACKUP,
+        "lost_at": lost_at,
         "configuration": ZONES,
         "master_key": MASTER_KEY,
         "passwords": PASSWORDS,

@@ -31,6 +31,8 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 #[derive(Deserialize)]
 struct Expectations {
     backup: String,
+    /// When the node of the sample was killed. The archives of 0.1.0 and 0.2.0 do not show when they end.
+    lost_at: Option<String>,
     /// Keys that the node of the sample had.
     configuration: String,
     /// Release 0.1.0 has none.
@@ -198,14 +200,18 @@ fn the_archive_of_every_release_restores_its_backup_and_its_newest_state() {
     for release in releases() {
         let (_copy, url) = unpack(&release);
         let expected = expected(&release);
-        for point in [&["--backup", &expected.backup][..], &[]] {
+        let backup = vec!["--backup", expected.backup.as_str()];
+        // Without that time, the restore would report the records from the release until today as missing.
+        let newest: Vec<&str> =
+            expected.lost_at.iter().flat_map(|time| ["--lost-at", time.as_str()]).collect();
+        for (point, is_backup) in [(backup, true), (newest, false)] {
             let cluster = Cluster::prepared(|dir, base_port| {
                 let shape = Shape { groups: Some(1), ..expected.single_node(dir, base_port) };
                 Layout::make_with(dir, shape, &Authority::create(ClusterId(7)).unwrap()).unwrap();
             });
-            cluster.json(&[&["restore", "--from", &url][..], point].concat());
+            cluster.json(&[&["restore", "--from", &url][..], &point[..]].concat());
             compare(&cluster, expected.both.iter().chain(&expected.restored));
-            if !point.is_empty() {
+            if is_backup {
                 check_passwords(&cluster, &expected);
             }
         }
