@@ -81,6 +81,11 @@ impl Directory {
             create_dir_durably(self.storage.as_ref(), &self.root, parent(&path))?;
             match self.write(&unfinished, &path, content) {
                 Err(error) if is_gone(&error) => {}
+                Err(error) if name.ends_with(REPLACEABLE) => {
+                    // The next attempt may have other content, and then would not reuse this file.
+                    drop(self.storage.remove(&unfinished));
+                    return Err(error);
+                }
                 written => return written,
             }
             // Another process renamed the file, and the object exists. Or it removed the directory.

@@ -95,16 +95,24 @@ fn a_slow_writer_of_other_content_does_not_change_a_finished_manifest() {
     let compacted = b"of a compacted copy";
 
     // The slow writer has opened its temporary file, and has not written yet.
-    disk.inject(Fault::next(Operation::Rename, Failure::Io));
-    directory(&disk).store(NAME, compacted).unwrap_err();
-    let slow = disk.open(&disk.files()[0], OpenMode::ReadWrite).unwrap();
-    slow.truncate(0).unwrap();
+    let unfinished = Path::new("/archive").join(unfinished_name(NAME, compacted));
+    disk.create_dir(parent(&unfinished)).unwrap();
+    let slow = disk.open(&unfinished, OpenMode::CreateNew).unwrap();
 
     let fast = directory(&disk);
     fast.store(NAME, CONTENT).unwrap();
     slow.write_at(Position::ZERO, &[compacted.as_slice()]).unwrap();
     assert_eq!(read(&fast, NAME), CONTENT);
     assert_eq!(fast.files("").unwrap().len(), 1, "an unfinished manifest is not listed");
+}
+
+/// Each coverage report has other content, and so another temporary name. On a full volume, each would leave a file.
+#[test]
+fn a_failed_write_of_a_report_leaves_no_file() {
+    let disk = formatted(1);
+    disk.inject(Fault::next(Operation::Write, Failure::Io));
+    directory(&disk).store("cluster/coverage/0.json", CONTENT).unwrap_err();
+    assert!(disk.files().is_empty(), "{:?}", disk.files());
 }
 
 #[test]
