@@ -14,7 +14,7 @@
 //!
 //! A replica keeps its last two checkpoints, and a start may use either. So a goal includes only segments
 //! that both checkpoints list as sealed. An idle raft group writes no checkpoints, so the task proposes
-//! checkpoints. It also does so for a log that keeps its goal after its channel has got another policy.
+//! checkpoints.
 //!
 //! A goal ends at or below the last stable offset, because an open transaction may still be aborted.
 //!
@@ -36,7 +36,7 @@ use tidelog_state::logs::LogCommand;
 use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
-use super::scheduler::{LedLog, LedLogs, Rotation, Scheduler, Selection, Task};
+use super::scheduler::{LedLog, Rotation, Scheduler, Selection, Task};
 use crate::runtime::{Holds, Remover};
 
 /// Number of passes before the second proposal of a goal.
@@ -77,10 +77,8 @@ impl Task for CompactionGoals {
     /// Proposes new goals for the logs that this node leads.
     async fn run_pass(&mut self) {
         let node = self.scheduler.node.clone();
-        let led = self.scheduler.led_logs();
-        let logs = self.compacted.of(&led, Rules::of);
-        self.proposed.retain(|log, _| led.contains(*log));
-        self.finish_former_goals(&led, &logs);
+        let logs = self.compacted.of(&self.scheduler.led_logs(), Rules::of);
+        self.proposed.retain(|log, _| logs.binary_search_by_key(log, |(led, _)| led.log).is_ok());
         if logs.is_empty() {
             self.stalled.clear();
             return;
@@ -135,25 +133,6 @@ impl CompactionGoals {
             let passes = known.map_or(0, |(_, passes)| passes.saturating_add(1));
             self.stalled.insert(log, (end, passes));
             groups.extend(passes.is_power_of_two().then_some(group));
-        }
-        groups.into_iter().for_each(|group| self.scheduler.propose_checkpoint(group));
-    }
-
-    /// Proposes checkpoints for the logs that have a goal but are no longer `compacted`, as often as it would repeat
-    /// their goal. Otherwise a late replica of an idle raft group would never reach that goal.
-    fn finish_former_goals(&mut self, led: &LedLogs, compacted: &[(LedLog, Rules)]) {
-        let node = self.scheduler.node.clone();
-        let now = node.clock().now();
-        let is_compacted = |log: &LogId| compacted.binary_search_by_key(log, |(led, _)| led.log).is_ok();
-        let mut logs = node.readers().logs_with_goal();
-        logs.retain(|log| led.contains(*log) && !is_compacted(log));
-
-        let mut groups = BTreeSet::new();
-        for log in logs {
-            if let Some(goal) = node.compaction_goal(log).filter(|goal| self.is_due(log, *goal, now)) {
-                self.note_proposal(log, goal, now);
-                groups.extend(node.group_of(log));
-            }
         }
         groups.into_iter().for_each(|group| self.scheduler.propose_checkpoint(group));
     }
