@@ -469,7 +469,6 @@ impl Catalogue {
             before.after(ChannelEvent::DeletionAsked).ok_or(Refusal::UnknownGeneration { generation })?;
         if before != channel.state {
             self.mirrors.forget(generation);
-            debug_assert!(!self.mirrors.was_linked(generation), "the deletion of a channel removes its link");
             channel.pending_reports = channel.groups.iter().copied().collect();
             for group in &channel.pending_reports {
                 self.pending_reports.entry(*group).or_default().insert(generation);
@@ -586,6 +585,10 @@ impl Catalogue {
             self.channels.remove_mut(&generation);
             self.balance.replicas.remove(&generation);
             self.forget_keys(generation);
+            debug_assert!(
+                !self.mirrors.was_linked(generation),
+                "the deletion of a channel has removed its link"
+            );
             debug_assert!(channel.pending_reports.is_empty(), "a channel is deleted with its last report");
             for group in &channel.groups {
                 if let Some(logs) = self.load.get_mut(group) {

@@ -20,6 +20,9 @@ pub(super) const CHANNELS_ENDED_MAX: usize = 10_000;
 /// Maximum number of their offsets and cursor names together. One channel may exceed it. A group has
 /// fewer logs and cursors together, so its ends are kept until they are reported.
 const WEIGHT_MAX: usize = 120_000;
+/// Highest order in a checkpoint. Orders begin at 0, and each insertion adds at most 1, so no
+/// cluster reaches it. The space above it gives each later insertion an order of its own.
+const ORDER_MAX: u64 = 1 << 63;
 
 /// Ends by key, in the order of their insertion. Clones share them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,6 +88,9 @@ impl<K: Clone + Default + Ord + Field> Field for RecentEnds<K> {
             if ends.by_key.contains_key(&key) {
                 return Err(MalformedField { field, problem: "a channel that is listed twice" });
             }
+            if at > ORDER_MAX {
+                return Err(MalformedField { field, problem: "an order that was never assigned" });
+            }
             ends.put(at, key, of_key);
         }
         Ok(ends)
@@ -133,5 +139,21 @@ mod tests {
         let mut from = FieldReader::new(&bytes);
         assert_eq!(from.get("ends"), Ok(recent));
         assert_eq!(from.end(), Ok(()));
+    }
+
+    /// Regression: a forged checkpoint had the highest order, which cannot rise. The next channel
+    /// got the same order, and a later removal failed a debug assertion.
+    #[test]
+    fn a_checkpoint_with_an_order_that_cannot_rise_is_rejected() {
+        let rejected = MalformedField { field: "ends", problem: "an order that was never assigned" };
+        for (at, expected) in [(7, None), (u64::MAX - 1, Some(rejected)), (u64::MAX, Some(rejected))] {
+            let mut recent = RecentEnds::default();
+            recent.put(at, 1_u64, ends(1));
+            let mut out = FieldWriter::new();
+            out.put(&recent);
+
+            let decoded = FieldReader::new(out.as_slice()).get::<RecentEnds<u64>>("ends");
+            assert_eq!(decoded.err(), expected, "{at}");
+        }
     }
 }

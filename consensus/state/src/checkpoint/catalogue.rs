@@ -354,6 +354,14 @@ impl Catalogue {
             return Err(MalformedField { field: "next_producer", problem });
         }
 
+        // Only a live channel gets a link, and the entry that begins its deletion removes the link.
+        if self.channels().any(|channel| !channel.is_live() && self.mirrors.was_linked(channel.generation)) {
+            return Err(MalformedField { field: "links", problem: "of a channel that is being deleted" });
+        }
+        if self.has_report_of_unknown_log() {
+            return Err(MalformedField { field: "keys", problem: "a report of a log that no channel has" });
+        }
+
         // The field that knows the generations of audit logs comes after the channels.
         if self.channels.keys().chain(self.ended.keys()).any(|generation| !self.was_minted(*generation)) {
             return Err(MalformedField {

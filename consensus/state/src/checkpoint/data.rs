@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_engine::replica::LogCheckpoint;
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX, MalformedField, TEXT_BYTES_MAX};
-use tidelog_wire::ids::{Generation, LogId, Offset};
+use tidelog_wire::ids::{Generation, LogId, Offset, RaftIndex};
 
 use super::catalogue::STATE_VERSION;
 use crate::channels::RecentEnds;
@@ -293,6 +294,30 @@ impl DataState {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });
         }
         from.end()?;
+        Ok(state)
+    }
+
+    /// Decodes the state of a checkpoint, and checks it against the last entry and the logs of that
+    /// checkpoint.
+    pub(crate) fn decode_checked(
+        state: &[u8],
+        applied: RaftIndex,
+        logs: &[LogCheckpoint],
+    ) -> Result<Self, MalformedField> {
+        let state = Self::decode(state)?;
+        if state.transactions.coordinator.has_changed_after(applied) {
+            let problem = "an id that has changed after the checkpoint";
+            return Err(MalformedField { field: "coordinator", problem });
+        }
+
+        // The two starts are equal if a full disk has interrupted a rise of the local start.
+        let is_above_start = |known: &LogCheckpoint| {
+            let archived_from = state.marks.get(&known.log).and_then(|marks| marks.archived_from);
+            archived_from.is_some_and(|first| first > known.state.start)
+        };
+        if logs.iter().any(is_above_start) {
+            return Err(MalformedField { field: "archived_from", problem: "above the local start" });
+        }
         Ok(state)
     }
 }

@@ -358,8 +358,20 @@ impl Catalogue {
         let known = state.logs.entry(log.partition).or_insert(report);
         // A log that has lost its mark in an unsafe recovery takes all its records for plain.
         *known = LogKey { key: report.key, plain_end: known.plain_end.min(report.plain_end) };
-        debug_assert!(log.partition.get() < partitions, "only the partitions of a channel report its key");
+        debug_assert!(
+            count(state.logs.len()) <= partitions,
+            "only the partitions of a channel report its key"
+        );
         state.is_enforced |= count(state.logs.len()) == partitions;
+    }
+
+    /// Whether a key report names a log that no channel has. Only a forged checkpoint has one: a
+    /// channel never loses a partition, and its reports leave the catalogue with it.
+    pub(crate) fn has_report_of_unknown_log(&self) -> bool {
+        self.keys.iter().flat_map(|keys| keys.channels.iter()).any(|(generation, state)| {
+            let partitions = self.channel_of(*generation).map_or(0, Channel::partitions);
+            state.logs.keys().any(|partition| partition.get() >= partitions)
+        })
     }
 
     /// Removes the keys of a channel whose logs are all closed.

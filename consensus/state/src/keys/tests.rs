@@ -218,19 +218,21 @@ fn the_bytes_of_keys_in_checkpoints_never_change() {
 /// Regression: a forged checkpoint had the report of a partition that its channel lacks. The next report failed
 /// a debug assertion.
 #[test]
-fn a_checkpoint_with_the_report_of_an_unknown_partition_fails_no_assertion() {
+fn a_checkpoint_with_the_report_of_an_unknown_partition_is_rejected() {
     let mut world = World::new(1);
     create(&mut world);
     change(&mut world, KeyChange::Use { master: OLD, revision: 0 });
     change(&mut world, add(1, wrapped(10, OLD)));
 
     let mut forged = Catalogue::clone(&world.machines.catalogue());
+    assert_eq!(forged.apply(MetaCommand::ChangeKeys(report(10))), Outcome::Noted);
+    assert_eq!(Catalogue::decode(&forged.encode()).unwrap(), forged);
+
     let unknown = LogId { generation: ORDERS, partition: Partition(1) };
     let key = LogKey { key: KeyId(10), plain_end: Offset(3) };
     forged.channels.get_mut(&ORDERS).unwrap().groups.extend_from_within(..);
     forged.apply(MetaCommand::ChangeKeys(KeyChange::Report(vec![(unknown, key)])));
     forged.channels.get_mut(&ORDERS).unwrap().groups.truncate(1);
 
-    let mut catalogue = Catalogue::decode(&forged.encode()).unwrap();
-    assert_eq!(catalogue.apply(MetaCommand::ChangeKeys(report(10))), Outcome::Noted);
+    assert_eq!(Catalogue::decode(&forged.encode()).unwrap_err().field, "keys");
 }

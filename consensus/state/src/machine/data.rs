@@ -135,7 +135,7 @@ impl DataMachine {
             mut producers,
             splits,
             keys,
-        } = DataState::decode(&state).map_err(bad_state)?;
+        } = DataState::decode_checked(&state, applied.index, &logs).map_err(bad_state)?;
 
         let consumers = ConsumerGroups::new(consumers);
         let transactions = SharedTransactions::new(transactions);

@@ -13,7 +13,7 @@ use crate::checkpoint::{Positions, rebuilt_state};
 use crate::cluster::events::Cause;
 use crate::command::{Command, MetaCommand};
 use crate::machine::Catalogue;
-use crate::machine::catalogue::tests::{catalogue, closed, create, created, creation, delete, node, opened};
+use crate::machine::catalogue::tests::{catalogue, create, created, creation, delete, node, opened};
 use crate::machine::tests::world::{DATA_GROUP, World, batch_bytes, log, plain};
 use crate::outcome::{Outcome, Refusal};
 
@@ -255,13 +255,19 @@ fn a_log_gets_a_mode_again_that_it_has_reported_and_lost() {
 /// Regression: in a forged checkpoint, a channel was being deleted and still had its link. The end of the
 /// deletion failed a debug assertion.
 #[test]
-fn a_checkpoint_with_the_link_of_a_deleted_channel_fails_no_assertion() {
-    let mut forged = mirroring();
-    let channel = forged.channels.get_mut(&ORDERS).unwrap();
-    channel.state = ChannelState::Deleting;
-    channel.pending_reports = channel.groups.iter().copied().collect();
+fn a_checkpoint_with_the_link_of_a_deleted_channel_is_rejected() {
+    let mut detached = mirroring();
+    assert_eq!(detached.apply(of_mirror(MirrorChange::Delete)), Outcome::Noted);
 
-    let mut catalogue = Catalogue::decode(&forged.encode()).unwrap();
-    closed(&mut catalogue, ORDERS, 1);
-    assert_eq!(catalogue.channel_of(ORDERS), None);
+    for mut catalogue in [mirroring(), detached] {
+        assert_eq!(Catalogue::decode(&catalogue.encode()).unwrap(), catalogue);
+        let mut forged = catalogue.clone();
+        let channel = forged.channels.get_mut(&ORDERS).unwrap();
+        channel.state = ChannelState::Deleting;
+        channel.pending_reports = channel.groups.iter().copied().collect();
+        assert_eq!(Catalogue::decode(&forged.encode()).unwrap_err().field, "links");
+
+        catalogue.delete_channel(ORDERS).unwrap();
+        assert_eq!(Catalogue::decode(&catalogue.encode()).unwrap(), catalogue);
+    }
 }

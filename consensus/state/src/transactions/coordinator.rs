@@ -562,6 +562,11 @@ impl Coordinator {
         self.busy().any(|known| known.phase.open().is_some() && known.producer.epoch <= EPOCH_MAX)
     }
 
+    /// Whether the last change of an id is in an entry after `index`.
+    pub(crate) fn has_changed_after(&self, index: RaftIndex) -> bool {
+        self.ids.values().any(|known| known.active.1 > index)
+    }
+
     pub(super) fn hold(&mut self, token: u64) -> Result<(), TransactionRefusal> {
         if self.holds.len() >= HOLDS_MAX && !self.holds.contains(&token) {
             return Err(TransactionRefusal::Held);
@@ -587,11 +592,13 @@ impl Coordinator {
                 self.busy_bytes,
                 "each transaction counts for one owner"
             );
-
-            // Idle ids of a forged checkpoint may have the same last change. Only one of them is listed then.
-            let idle = self.owners.values().map(|owned| owned.idle.len()).sum::<usize>();
-            debug_assert!(idle + self.busy.len() <= self.ids.len(), "no id is listed twice");
+            debug_assert_eq!(self.listed(), self.ids.len(), "each id is either idle or busy");
         }
+    }
+
+    /// The number of ids in the lists of idle and busy ids.
+    fn listed(&self) -> usize {
+        self.owners.values().map(|owned| owned.idle.len()).sum::<usize>() + self.busy.len()
     }
 
     fn insert(&mut self, id: String, state: TransactionalIdState) {
@@ -655,6 +662,12 @@ impl Field for Coordinator {
         for (id, state) in from.map(field, COORDINATOR_BYTES_MAX / ID_BYTES)? {
             coordinator.insert(id, state);
         }
+
+        // An entry changes at most one id, so no idle id replaces another one in the list of its owner.
+        if coordinator.listed() != coordinator.ids.len() {
+            return Err(MalformedField { field, problem: "two idle ids with the same last change" });
+        }
+
         coordinator.former = from.get("former")?;
         Ok(coordinator)
     }

@@ -4,6 +4,7 @@ use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_wire::ids::Offset;
 
+use crate::checkpoint::rebuilt_state;
 use crate::command::Command;
 use crate::logs::command::LogCommand;
 use crate::machine::tests::world::{World, close, log, open, plain};
@@ -58,6 +59,23 @@ fn the_log_start_stays_when_only_the_nodes_remove_records() {
     world.checkpoint();
     world.crash_and_replay(Crash::ProcessOnly);
     assert_eq!(starts(&world), (30, 40));
+}
+
+/// Regression: in a forged checkpoint, the log start was above the first record on the node. The
+/// next command for the log failed a debug assertion.
+#[test]
+fn a_checkpoint_with_a_log_start_above_the_local_start_is_rejected() {
+    for (first, expected) in [(0, None), (10, None), (11, Some("archived_from"))] {
+        let mut world = World::new(1);
+        world.register(APPLY_VERSION);
+        world.apply(open(1));
+        world.apply(plain(1, 10, 1));
+        world.apply(plain(1, 10, 1));
+        world.apply(local_start(10));
+
+        let state = rebuilt_state([(log(1), Offset(first))].into());
+        assert_eq!(world.rejected_field(|checkpoint| checkpoint.state = state), expected, "{first}");
+    }
 }
 
 #[test]

@@ -21,7 +21,8 @@ use crate::checkpoint::genesis_checkpoint;
 use crate::cluster::NodeRecord;
 use crate::command::{self, Command, MetaCommand};
 use crate::logs::OpenLog;
-use crate::machine::{ApplyResult, Machines};
+use crate::machine::data::DataMachine;
+use crate::machine::{ApplyError, ApplyResult, LogReaders, Machines};
 use crate::outcome::Outcome;
 use crate::versions::APPLY_VERSION;
 
@@ -172,6 +173,23 @@ impl World {
         assert!(applied.stopped.is_none(), "{:?}", applied.stopped);
         for (token, outcome) in applied.outcomes {
             self.outcomes.insert(RaftIndex(token.unwrap().0), outcome);
+        }
+    }
+
+    /// Takes a checkpoint, crashes, and restores the data group from what `forge` makes of that
+    /// checkpoint. Returns the field that the restore rejects.
+    pub(crate) fn rejected_field(mut self, forge: impl FnOnce(&mut Checkpoint)) -> Option<&'static str> {
+        self.checkpoint();
+        self.disk.crash(Crash::ProcessOnly);
+        let engine = engine(&self.disk);
+        let mut checkpoint = engine.load_checkpoint(DATA_GROUP).unwrap().unwrap().newest;
+        forge(&mut checkpoint);
+
+        let readers = LogReaders::new(engine.suspect_logs());
+        match DataMachine::restore(engine, readers, checkpoint) {
+            Ok(_) => None,
+            Err(ApplyError::BadState { what, .. }) => Some(what.field),
+            Err(error) => panic!("{error}"),
         }
     }
 

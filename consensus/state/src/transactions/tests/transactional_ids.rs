@@ -367,16 +367,32 @@ fn format_2_data_machine_bytes_never_change() {
 /// Regression: in a forged checkpoint, one entry had last changed two idle ids. The next change of any id
 /// failed a debug assertion.
 #[test]
-fn a_checkpoint_with_two_ids_of_one_entry_fails_no_assertion() {
+fn a_checkpoint_with_two_ids_of_one_entry_is_rejected() {
     let mut world = World::with_logs(1);
-    world.apply(init(ID, None, 7));
-    let known = world.transactions().coordinator.get(ID).unwrap().clone();
-    let ids = BTreeMap::from(["a", "b"].map(|id| (id.to_owned(), known.clone())));
-    let holds = BTreeSet::<u64>::new();
-    let mut out = FieldWriter::new();
-    out.put(&0_u64).set(&holds, 0).map(&ids, 2).put(&FormerIds::default());
+    world.apply(init("a", None, 7));
+    world.apply(init("b", None, 8));
+    let decode = |states_of: [&str; 2]| {
+        let [first, second] = states_of.map(|id| world.transactions().coordinator.get(id).unwrap().clone());
+        let ids = BTreeMap::from([("a".to_owned(), first), ("b".to_owned(), second)]);
+        let holds = BTreeSet::<u64>::new();
+        let mut out = FieldWriter::new();
+        out.put(&0_u64).set(&holds, 0).map(&ids, 2).put(&FormerIds::default());
+        FieldReader::new(out.as_slice()).get::<Coordinator>("ids")
+    };
 
-    let mut coordinator: Coordinator = FieldReader::new(out.as_slice()).get("ids").unwrap();
-    coordinator.put(RaftIndex(99), ID.to_owned(), known);
-    assert_eq!(coordinator.ids().len(), 3);
+    assert_eq!(decode(["a", "b"]).unwrap(), world.transactions().coordinator);
+    assert_eq!(decode(["a", "a"]).unwrap_err().problem, "two idle ids with the same last change");
+}
+
+/// Regression: in a forged checkpoint, the last change of an idle id was in a later entry. If that
+/// entry changed another id, both had the same last change, which failed a debug assertion.
+#[test]
+fn a_checkpoint_with_an_id_of_a_later_entry_is_rejected() {
+    for (entries_back, expected) in [(0, None), (1, Some("coordinator"))] {
+        let mut world = World::with_logs(1);
+        world.apply(init(ID, None, 7));
+
+        let index = RaftIndex(world.machines.applied(DATA_GROUP).unwrap().index.get() - entries_back);
+        assert_eq!(world.rejected_field(|checkpoint| checkpoint.applied.index = index), expected);
+    }
 }
