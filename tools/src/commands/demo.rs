@@ -41,6 +41,7 @@ use crate::local::{self, Layout, Shape, StopMethod};
 use crate::online::{self, Timeouts};
 use crate::output::{Answer, Output};
 use crate::progress::{self, interrupted_or};
+use crate::signals::interrupted;
 use comparison::Comparison;
 use report::{NodeReport, Report};
 use source::{Extent, Source};
@@ -185,7 +186,7 @@ impl Run {
         };
 
         let shape = produce::Shape { batch_records, ..produce::Shape::default() };
-        let sending = produce::send(client, CHANNEL, shape, chunks, counted);
+        let sending = produce::send(client, CHANNEL, shape, chunks, counted, interrupted());
         let dying = async {
             let acknowledged = watched.clone();
             let kill = self.kill_leader(client, layout, size.records / 3, started, acknowledged, &bar).await;

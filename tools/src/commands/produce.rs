@@ -10,6 +10,8 @@ mod conditional;
 pub(crate) mod input;
 mod summary;
 pub(crate) mod syntax;
+#[cfg(test)]
+mod tests;
 
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
@@ -22,13 +24,13 @@ use indicatif::ProgressBar;
 use tidelog_client::{Client, ClientError, Delivery, NewRecord, Outcome, Producer, ProducerOptions};
 use tidelog_wire::ids::Partition;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::error::{CliError, Result};
 use crate::online::{self, Timeouts};
 use crate::output::{Failure, Output, warn};
-use crate::progress::{self, interrupted_or, signal_or};
-use crate::signals::interrupted;
+use crate::progress::{self, signal_or};
+use crate::signals::{SIGNAL_DELAY, interrupted};
 use crate::values::{channel_name, header, positive_duration};
 use conditional::Condition;
 use input::{InputError, Line, Problem, read_ahead};
@@ -108,14 +110,15 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
         }
 
         let mut chunks = read_ahead(lines, produce.shape.batch_records)?;
+        let channel = &produce.channel;
         if let Some(sent) =
-            produce.condition.send(client, &produce.channel, &produce.shape, &mut chunks, signal).await?
+            produce.condition.send(client, channel, &produce.shape, &mut chunks, signal.as_mut()).await?
         {
             return Ok(sent);
         }
 
         let counted = |records| bar.set_position(records);
-        send(client, &produce.channel, Shape { is_copy, ..produce.shape.clone() }, chunks, counted).await
+        send(client, channel, Shape { is_copy, ..produce.shape.clone() }, chunks, counted, signal).await
     };
 
     let ProduceOutcome { mut summary, failure } =
@@ -149,7 +152,7 @@ async fn has_setting(client: &Client, channel: &str, name: &str, value: &str) ->
 }
 
 /// Sends `chunks` to a channel. Calls `acknowledged` with the number of records that a majority has
-/// on disk, each time it increases.
+/// on disk, each time it increases. `signal` comes from [`interrupted`], and ends the sending.
 ///
 /// # Errors
 /// Only errors before the first record. Later errors are in [`ProduceOutcome::failure`], next to the number
@@ -160,13 +163,15 @@ pub(crate) async fn send(
     shape: Shape,
     chunks: Chunks,
     acknowledged: impl FnMut(u64),
+    signal: impl Future<Output = io::Result<()>>,
 ) -> Result<ProduceOutcome> {
+    let mut signal = pin!(signal);
     let options = ProducerOptions {
         batch_records: shape.batch_records,
         compresses_large: shape.is_copy,
         ..ProducerOptions::default()
     };
-    let producer = interrupted_or(async { Ok(client.producer(channel, options).await?) }).await?;
+    let producer = signal_or(&mut signal, async { Ok(client.producer(channel, options).await?) }).await?;
     let started = Instant::now();
     let (pending, deliveries) = mpsc::channel(PENDING_MAX);
     let mut summary = Summary::default();
@@ -185,7 +190,7 @@ pub(crate) async fn send(
         })
     };
 
-    let (failure, answered) = match interrupted_or(sending).await {
+    let (failure, answered) = match signal_or(&mut signal, sending).await {
         Ok(failure) => (failure, true),
         Err(interrupted) => {
             // Count acknowledgements that arrive soon.
@@ -198,7 +203,18 @@ pub(crate) async fn send(
     summary.has_unknown |= !answered;
     summary.retries = producer.summary().retries();
     summary.seconds = started.elapsed().as_secs_f64();
+
+    let failure = if failure.is_some() { failure } else { check_end_of_input(signal).await.err() };
     Ok(ProduceOutcome { summary, failure })
+}
+
+/// Fails if a signal follows the end of the input at once. Ctrl-C also ends the program that writes the input.
+async fn check_end_of_input(signal: impl Future<Output = io::Result<()>>) -> Result<()> {
+    let waiting = async {
+        sleep(SIGNAL_DELAY).await;
+        Ok(())
+    };
+    signal_or(signal, waiting).await
 }
 
 /// A record that the producer has accepted.

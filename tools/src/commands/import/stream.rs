@@ -19,6 +19,7 @@ use crate::commands::produce::input::{Lines, read_ahead};
 use crate::commands::produce::syntax::Input;
 use crate::error::{CliError, Result};
 use crate::output::Answer;
+use crate::signals::interrupted;
 use crate::{online, progress};
 
 /// Largest number of records per batch.
@@ -145,7 +146,8 @@ pub(super) async fn import(
     let chunks = read_ahead(lines, BATCH_RECORDS)?;
     let shape = Shape { batch_records: BATCH_RECORDS, partition: Some(partition), ..Shape::default() };
     let counted = |records| bar.set_position(records);
-    let sent = Box::pin(produce::send(client, &receiver.channel, shape, chunks, counted)).await?;
+    let sending = produce::send(client, &receiver.channel, shape, chunks, counted, interrupted());
+    let sent = Box::pin(sending).await?;
     bar.finish_and_clear();
     if let Some(failure) = sent.failure {
         return Err(failure);
