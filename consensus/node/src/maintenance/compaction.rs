@@ -51,8 +51,28 @@ pub(super) struct CompactionGoals {
     rotation: Rotation,
     /// The goals that this node has proposed: the time until the next proposal, and the time of the last one.
     proposed: BTreeMap<LogId, (CompactionGoal, Duration, Duration)>,
-    /// The logs whose next goal waits for checkpoints: its end, and for how many passes it has waited.
-    stalled: BTreeMap<LogId, (Offset, u64)>,
+    /// The logs whose next goal waits for checkpoints.
+    stalled: StalledLogs,
+}
+
+/// The logs that wait for checkpoints: up to which offset, and for how many passes each has waited.
+#[derive(Default)]
+pub(super) struct StalledLogs(BTreeMap<LogId, (Offset, u64)>);
+
+impl StalledLogs {
+    /// Counts a pass in which exactly these logs wait. Returns the raft groups of those that have waited for
+    /// 1, 2, 4, 8 and so on passes. Two checkpoints are usually enough.
+    pub(super) fn count_pass(&mut self, stalled: Vec<StalledLog>) -> BTreeSet<GroupId> {
+        let known = std::mem::take(&mut self.0);
+        let mut groups = BTreeSet::new();
+        for (group, log, end) in stalled {
+            let known = known.get(&log).filter(|(known, _)| *known == end);
+            let passes = known.map_or(0, |(_, passes)| passes.saturating_add(1));
+            self.0.insert(log, (end, passes));
+            groups.extend(passes.is_power_of_two().then_some(group));
+        }
+        groups
+    }
 }
 
 /// The settings of one channel.
@@ -71,7 +91,7 @@ struct Rules {
 type Goal = (LedLog, Rules, CompactionGoal);
 
 /// A log that would be compacted up to this offset, if its group had newer checkpoints.
-type StalledLog = (GroupId, LogId, Offset);
+pub(super) type StalledLog = (GroupId, LogId, Offset);
 
 impl Task for CompactionGoals {
     /// Proposes new goals for the logs that this node leads.
@@ -80,14 +100,16 @@ impl Task for CompactionGoals {
         let logs = self.compacted.of(&self.scheduler.led_logs(), Rules::of);
         self.proposed.retain(|log, _| logs.binary_search_by_key(log, |(led, _)| led.log).is_ok());
         if logs.is_empty() {
-            self.stalled.clear();
+            self.stalled = StalledLogs::default();
             return;
         }
 
         let scheduler = self.scheduler.clone();
         let scanned = node.with_files(move |_, _| scan(&logs, &scheduler));
         let Ok((mut goals, stalled)) = scanned.await else { return };
-        self.request_checkpoints(stalled);
+        for group in self.stalled.count_pass(stalled) {
+            self.scheduler.propose_checkpoint(group);
+        }
 
         let clock_now = node.clock().now();
         goals.retain(|(led, _, goal)| self.is_due(led.log, *goal, clock_now));
@@ -120,21 +142,8 @@ impl CompactionGoals {
             compacted: Selection::new(),
             rotation: Rotation::default(),
             proposed: BTreeMap::new(),
-            stalled: BTreeMap::new(),
+            stalled: StalledLogs::default(),
         }
-    }
-
-    /// Proposes a checkpoint for the logs that have waited for 1, 2, 4, 8 and so on passes. Two are usually enough.
-    fn request_checkpoints(&mut self, stalled: Vec<StalledLog>) {
-        let known = std::mem::take(&mut self.stalled);
-        let mut groups = BTreeSet::new();
-        for (group, log, end) in stalled {
-            let known = known.get(&log).filter(|(known, _)| *known == end);
-            let passes = known.map_or(0, |(_, passes)| passes.saturating_add(1));
-            self.stalled.insert(log, (end, passes));
-            groups.extend(passes.is_power_of_two().then_some(group));
-        }
-        groups.into_iter().for_each(|group| self.scheduler.propose_checkpoint(group));
     }
 
     /// Whether to propose the goal now. A goal is proposed again and again, after twice the time of the one

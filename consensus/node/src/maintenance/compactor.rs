@@ -3,6 +3,9 @@
 //! the other. Each replica does that at its own pace, within these limits, so that clients keep their share
 //! of the disk.
 //!
+//! A replica compacts only segments that both of its checkpoints list as sealed, and each checkpoint needs a new
+//! entry. So a replica whose checkpoints were late asks its leader for entries.
+//!
 //! # Limits
 //! | resource | limit |
 //! |---|---|
@@ -27,6 +30,7 @@ use tidelog_engine::seeded;
 use tidelog_state::channels::settings::Setting;
 use tidelog_wire::ids::{LogId, Offset};
 
+use super::compaction::{StalledLog, StalledLogs};
 use super::merging::merge_damaged;
 use super::scheduler::{Scheduler, Task};
 use crate::runtime::{BATCH_COMPACTION, NodeHandle, NodeTuning, ReplicaError, note_attempt};
@@ -63,6 +67,7 @@ pub(super) struct Compactor {
     /// Logs that cannot be compacted before this time.
     again_at: BTreeMap<LogId, Duration>,
     postponed: PostponedGoals,
+    stalled: StalledLogs,
 }
 
 /// For each log, the oldest goal that waits for the checkpoints of this replica.
@@ -101,6 +106,7 @@ impl Task for Compactor {
         // A log keeps its goal after its channel has got another policy. So the catalogue cannot tell these logs.
         let logs = self.node.readers().logs_with_goal();
         self.count_waiting(&logs);
+        self.ask_for_checkpoints(&logs).await;
         self.node.forget_healed_repairs();
         for log in logs {
             let goal = self.node.compaction_goal(log).filter(|goal| *goal != CompactionGoal::default());
@@ -158,6 +164,7 @@ impl Compactor {
             waiting: BTreeMap::new(),
             again_at: BTreeMap::new(),
             postponed,
+            stalled: StalledLogs::default(),
         }
     }
 
@@ -176,6 +183,24 @@ impl Compactor {
             }
             self.waiting.insert(reader.log(), (waiting, now));
         }
+    }
+
+    /// Asks the leaders for checkpoints, if logs have waited for them since an earlier pass.
+    async fn ask_for_checkpoints(&mut self, logs: &[LogId]) {
+        let stalled = logs.iter().filter_map(|log| self.stalled_log(*log)).collect();
+        let groups = self.stalled.count_pass(stalled);
+        self.node.ask_for_checkpoints(groups).await;
+    }
+
+    /// The log, if only checkpoints are missing to compact it to its goal.
+    fn stalled_log(&self, log: LogId) -> Option<StalledLog> {
+        let goal = self.node.compaction_goal(log)?;
+        let reader = self.node.reader(log)?;
+        let is_stalled = !reader.compacted().has_reached(goal)
+            && !has_checkpoints(&reader, goal)
+            && reader.complete_end(goal.keys) >= goal.keys;
+        let group = self.node.group_of(log).filter(|_| is_stalled)?;
+        Some((group, log, goal.keys))
     }
 
     /// Merges the damaged segments of a log, if the usual repair fails. Returns `false` if some of them stay damaged.

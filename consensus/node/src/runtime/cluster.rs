@@ -11,6 +11,7 @@
 //! | `balancing`, `load_meter` | collects the loads of all nodes and plans with them; measures the loads of this node |
 //! | `lost_replicas` | for replicas that have lost votes or entries: shows what their files still have, and requests their replacement |
 //! | `entry_repairs` | asks other nodes for the damaged raft entries of replicas |
+//! | `checkpoint_requests` | asks the leaders of idle raft groups for the entry that a checkpoint needs |
 //! | `question` | the format of requests to other nodes |
 //! | `meta_requests` | requests to the leader of the meta group, and its answers |
 //! | `confirmation` | confirms that the catalogue is current, or finds that the node is cut off |
@@ -26,6 +27,7 @@
 //! Not here: connections (`tidelog_consensus::transport`), and where replicas belong (`crate::placement`).
 
 mod balancing;
+mod checkpoint_requests;
 pub(super) mod cluster_time;
 pub(super) mod confirmation;
 mod entry_repairs;

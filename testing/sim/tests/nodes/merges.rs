@@ -51,6 +51,10 @@ impl Cluster {
         self.processes.hang(process, "checkpointer", 30_000_000);
 
         let mut bases = vec![self.end_segment(group, log, Offset::ZERO).await];
+        // So the checkpoint that hangs lacks the later segments.
+        self.node(0).request_checkpoints();
+        self.pause(Duration::from_secs(1)).await;
+
         for (number, keys) in SEGMENTS.into_iter().enumerate() {
             for key in keys {
                 let batch = keyed(key, ((number, key) != (2, "deleted")).then_some("value"));
@@ -135,6 +139,20 @@ fn keyed(key: &str, value: Option<&str>) -> Bytes {
     let pushed = batch.push(TimestampMs(1), Some(key.as_bytes()), value.map(str::as_bytes), &[]);
     assert_eq!(pushed.unwrap(), PushOutcome::Taken);
     batch.build(None).unwrap().into_bytes()
+}
+
+/// Regression: a channel lost the policy `compact` while the checkpoints of one replica were late. The leader no longer
+/// repeated the goal, so the idle group got no entry, and that replica kept the records that the others had removed.
+#[test]
+fn a_late_replica_reaches_the_goal_of_a_channel_that_is_no_longer_compacted() {
+    Cluster::new(1).play(async |cluster| {
+        let UnevenLog { log, goal, .. } = cluster.begin_uneven(Tombstones::Removed).await;
+        let is_compacted =
+            |cluster: &Cluster| cluster.node(0).reader(log).unwrap().compacted().has_reached(goal);
+        cluster.pause(TIMEOUT).await;
+        cluster.wait("node 0 compacts the log", is_compacted).await;
+        assert!(!cluster.stores(0, "deleted"));
+    });
 }
 
 /// Regression: a repair needed all segments as one other replica had them. So neither replica was ever repaired, and the

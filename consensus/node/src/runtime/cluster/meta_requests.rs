@@ -320,7 +320,13 @@ impl AskSource for RequestHandler {
                 {
                     return Ok(Bytes::new());
                 }
-                Question::Copies(_) | Question::Load if !peer.member => return Ok(Bytes::new()),
+                Question::Copies(_) | Question::Load | Question::Checkpoints(_) if !peer.member => {
+                    return Ok(Bytes::new());
+                }
+                Question::Checkpoints(groups) => {
+                    node.propose_checkpoints(&groups);
+                    return Ok(Bytes::new());
+                }
                 Question::Load => return Ok(or_empty(node.load_report().await)),
                 Question::Copies(request) => return Ok(node.answer_copies(request).await),
                 Question::CatalogueIndex => return Ok(or_empty(node.own_catalogue_index().await)),

@@ -89,6 +89,8 @@ encode_enum! {
         20 = LedGroups,
         /// Which master keys do you have and need? The answer is a `KeyReport`.
         21 = Keys,
+        /// Propose a checkpoint to each of these groups that you lead. The answer is empty.
+        22 = Checkpoints(groups: BTreeSet<GroupId> as set LISTED_MAX),
     }
 }
 

@@ -37,6 +37,12 @@ fn version_2_bytes_of_questions_never_change() {
     assert_eq!(bytes, include_bytes!("../../../../testdata/format-2/peer-questions.bin"));
 }
 
+#[test]
+fn version_2_bytes_of_a_request_for_checkpoints_never_change() {
+    let bytes = encode_all(&[Question::Checkpoints([GroupId(3), GroupId(7)].into())]);
+    assert_eq!(bytes, include_bytes!("../../../../testdata/format-2/peer-checkpoint-request.bin"));
+}
+
 /// These answers have no type of their own: yes or no, the index of the catalogue, the content of groups, and
 /// the damaged groups.
 #[test]
