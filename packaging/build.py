@@ -14,6 +14,7 @@ import email.utils
 import gzip
 import hashlib
 import json
+import lzma
 import os
 import platform
 import subprocess
@@ -126,11 +127,24 @@ def debian(cargo_deb, stage, out, version, environment):
     output(cargo_deb, "deb", "--fast", *options, cwd=ROOT, env=environment | {"CARGO_TARGET_DIR": str(stage.parent)})
     changelog.unlink()
     [package] = out.glob("*.deb")
-    # cargo-deb has no option for the level of xz, and the highest one saves an eighth.
-    unpacked = stage.parent / "unpacked"
-    output("dpkg-deb", "--raw-extract", package, unpacked, umask=0o022)
-    output("dpkg-deb", "--root-owner-group", "-Zxz", "-z9", "--build", unpacked, package, env=environment)
+    repack(package, stage.parent, environment)
     return package
+
+
+def repack(package, scratch, environment):
+    """Compresses a Debian package better than cargo-deb and dpkg-deb can. dpkg reads any filter of xz.
+
+    The highest level saves an eighth. On x86-64, the filter for jump addresses saves 3 % more.
+    """
+    unpacked = scratch / "unpacked"
+    output("dpkg-deb", "--raw-extract", package, unpacked, umask=0o022)
+    output("dpkg-deb", "--root-owner-group", "-Zxz", "-z0", "--build", unpacked, package, env=environment)
+
+    jumps = [{"id": lzma.FILTER_X86}] if platform.machine() == "x86_64" else []
+    filters = [*jumps, {"id": lzma.FILTER_LZMA2, "preset": 9}]
+    data = scratch / "data.tar.xz"
+    data.write_bytes(lzma.compress(output("dpkg-deb", "--fsys-tarfile", package), filters=filters))
+    output("ar", "rD", package, data)
 
 
 def stage_image(stage):
