@@ -41,6 +41,8 @@ use crate::runtime::{Holds, Remover};
 
 /// Number of passes before the second proposal of a goal.
 const REST: u32 = 12;
+/// Most passes between two requests for the checkpoints that a log waits for: 85 minutes by default.
+const STALLED_REST_MAX: u64 = 1_024;
 
 /// The task and its memory.
 pub(super) struct CompactionGoals {
@@ -61,7 +63,7 @@ pub(super) struct StalledLogs(BTreeMap<LogId, (Offset, u64)>);
 
 impl StalledLogs {
     /// Counts a pass in which exactly these logs wait. Returns the raft groups of those that have waited for
-    /// 1, 2, 4, 8 and so on passes. Two checkpoints are usually enough.
+    /// 1, 2, 4, 8 and so on passes, up to [`STALLED_REST_MAX`] apart. Two checkpoints are usually enough.
     pub(super) fn count_pass(&mut self, stalled: Vec<StalledLog>) -> BTreeSet<GroupId> {
         let known = std::mem::take(&mut self.0);
         let mut groups = BTreeSet::new();
@@ -69,7 +71,9 @@ impl StalledLogs {
             let known = known.get(&log).filter(|(known, _)| *known == end);
             let passes = known.map_or(0, |(_, passes)| passes.saturating_add(1));
             self.0.insert(log, (end, passes));
-            groups.extend(passes.is_power_of_two().then_some(group));
+
+            let has_rested = passes > 0 && passes.is_multiple_of(STALLED_REST_MAX);
+            groups.extend((passes.is_power_of_two() || has_rested).then_some(group));
         }
         groups
     }
@@ -237,9 +241,21 @@ fn scan(logs: &[(LedLog, Rules)], scheduler: &Scheduler) -> (Vec<Goal>, Vec<Stal
 
 #[cfg(test)]
 mod tests {
+    use tidelog_wire::ids::{Generation, Partition};
+
     use super::*;
     use crate::maintenance::test_log::held_back;
     use crate::test_transactions::TIME;
+
+    /// A disk may be full for days. Afterwards its replica must not wait as long again.
+    #[test]
+    fn a_stalled_log_asks_for_checkpoints_more_and_more_seldom_up_to_a_limit() {
+        let log = LogId { generation: Generation(1), partition: Partition(0) };
+        let mut stalled = StalledLogs::default();
+        let asks = |_: &u64| !stalled.count_pass(vec![(GroupId(1), log, Offset(10))]).is_empty();
+        let passes: Vec<u64> = (0..5_000).filter(asks).collect();
+        assert_eq!(passes, [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1_024, 2_048, 3_072, 4_096]);
+    }
 
     #[test]
     fn a_goal_ends_before_an_open_transaction() {
