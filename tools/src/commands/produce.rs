@@ -24,13 +24,13 @@ use indicatif::ProgressBar;
 use tidelog_client::{Client, ClientError, Delivery, NewRecord, Outcome, Producer, ProducerOptions};
 use tidelog_wire::ids::Partition;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::error::{CliError, Result};
 use crate::online::{self, Timeouts};
 use crate::output::{Failure, Output, warn};
 use crate::progress::{self, signal_or};
-use crate::signals::{SIGNAL_DELAY, interrupted};
+use crate::signals::interrupted;
 use crate::values::{channel_name, header, positive_duration};
 use conditional::Condition;
 use input::{InputError, Line, Problem, read_ahead};
@@ -203,18 +203,7 @@ pub(crate) async fn send(
     summary.has_unknown |= !answered;
     summary.retries = producer.summary().retries();
     summary.seconds = started.elapsed().as_secs_f64();
-
-    let failure = if failure.is_some() { failure } else { check_end_of_input(signal).await.err() };
     Ok(ProduceOutcome { summary, failure })
-}
-
-/// Fails if a signal follows the end of the input at once. Ctrl-C also ends the program that writes the input.
-async fn check_end_of_input(signal: impl Future<Output = io::Result<()>>) -> Result<()> {
-    let waiting = async {
-        sleep(SIGNAL_DELAY).await;
-        Ok(())
-    };
-    signal_or(signal, waiting).await
 }
 
 /// A record that the producer has accepted.

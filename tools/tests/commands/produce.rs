@@ -1,7 +1,9 @@
 //! The formats of `produce`.
 
 use std::io::Write as _;
+use std::process::Stdio;
 
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
@@ -139,6 +141,37 @@ fn if_end_reports_an_interruption_of_its_input_and_stores_nothing() {
     assert_eq!([&summary["code"], &summary["outcome"]], ["E3219", "not_committed"]);
     assert_eq!(summary["records"], 0);
     assert_eq!(cluster.consume(&["accounts"]), b"");
+}
+
+/// Regression: Ctrl-C ended the program that wrote the input, within a line. `produce` saw the end of the input before its
+/// own signal, and stored that part of a line as a record. Also, an unfinished line held back the lines before it.
+#[test]
+fn a_line_that_a_signal_has_cut_off_is_not_stored() {
+    let cluster = Cluster::of(1);
+    cluster.create("orders", &[]);
+    for round in 1..=10 {
+        let mut command = cluster.command(&["produce", "--json", "orders"]);
+        let mut producer = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut input = producer.stdin.take().unwrap();
+        input.write_all(b"whole\nhal").unwrap();
+        cluster.wait_for(&["channel", "describe", "orders"], "the whole line", |channel| {
+            channel["partitions"][0]["high_watermark"] == round
+        });
+
+        // So the command finds the signal and the end of its input at the same moment.
+        let pid = Pid::from_child(&producer);
+        kill_process(pid, Signal::STOP).unwrap();
+        waitpid(Some(pid), WaitOptions::UNTRACED).unwrap();
+        kill_process(pid, Signal::INT).unwrap();
+        drop(input);
+        kill_process(pid, Signal::CONT).unwrap();
+
+        let output = producer.wait_with_output().unwrap();
+        let summary: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{summary}");
+        assert_eq!(summary["records"], 1, "{summary}");
+    }
+    assert_eq!(cluster.consume(&["orders"]), b"whole\n".repeat(10));
 }
 
 #[test]

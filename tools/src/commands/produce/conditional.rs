@@ -10,13 +10,12 @@ use tidelog_client::{Client, ClientError, NewRecord};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_BYTES_MIN};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::syntax::refuse_if;
 use super::{Chunks, ProduceOutcome, Shape, Summary, shaped};
 use crate::error::{CliError, Result};
 use crate::progress::signal_or;
-use crate::signals::SIGNAL_DELAY;
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct Condition {
@@ -99,8 +98,5 @@ async fn read_all(chunks: &mut Chunks, shape: &Shape) -> Result<Vec<NewRecord>> 
             .into());
         }
     }
-
-    // Ctrl-C also ends the program that writes the input. A part of its output must not pass for the whole.
-    sleep(SIGNAL_DELAY).await;
     Ok(records)
 }

@@ -4,6 +4,10 @@
 //! The thread passes on a chunk of lines when the chunk is full or large, or when no more input is
 //! available. So `tail -f … | tidelog produce …` sends each line at once. At most
 //! [`CHUNKS_WAITING`] chunks wait; then the thread pauses.
+//!
+//! Ctrl-C also ends the program that writes the input, perhaps within a line. Such a part of a line must not
+//! become a record, and a part of the input must not pass for the whole. So the last chunk and the end of the
+//! input are held back for [`SIGNAL_DELAY`], and the receiver sees its own signal first.
 
 mod csv;
 mod json;
@@ -14,11 +18,14 @@ use bytes::Bytes;
 use tidelog_client::NewRecord;
 use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::records::BuildError;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 
 use super::Chunks;
 use super::syntax::{Format, Key, Syntax};
 use crate::error::{CliError, Result};
+use crate::signals::SIGNAL_DELAY;
 
 /// Limit of chunks that wait for the sender.
 const CHUNKS_WAITING: usize = 4;
@@ -94,13 +101,15 @@ pub(crate) struct Lines<R> {
     /// Number of the line on which the current record begins.
     first_line: u64,
     bytes_read: u64,
+    /// The end of the input has ended the last record.
+    has_ended: bool,
 }
 
 impl<R: Read> Lines<R> {
     pub(crate) fn new(input: R, syntax: Syntax) -> Self {
         let csv = Box::new(csv_core::ReaderBuilder::new().delimiter(syntax.delimiter).build());
         let input = BufReader::with_capacity(READ_BYTES, input);
-        Self { input, syntax, csv, line: 0, first_line: 0, bytes_read: 0 }
+        Self { input, syntax, csv, line: 0, first_line: 0, bytes_read: 0, has_ended: false }
     }
 
     /// Returns the next record, or `None` at the end. The last line needs no newline.
@@ -145,6 +154,7 @@ impl<R: Read> Lines<R> {
             Format::Whole if self.line > 0 => Ok(None),
             Format::Whole => {
                 self.line = 1;
+                self.has_ended = true;
                 let mut bytes = Vec::new();
                 if (&mut self.input).take(wide(LINE_BYTES_MAX) + 1).read_to_end(&mut bytes)? > LINE_BYTES_MAX
                 {
@@ -191,40 +201,56 @@ impl<R: Read> Lines<R> {
         self.bytes_read += wide(read);
         if read > 0 && bytes.last() != Some(&b'\n') {
             bytes.push(b'\n');
+            self.has_ended = true;
         }
         if bytes.len() > bytes_max + 1 { Err(Problem::TooLong { bytes_max }) } else { Ok(read > 0) }
     }
 
-    /// Whether the next read may have to wait for input.
+    /// Whether the next line may have to wait for input.
     fn may_wait(&self) -> bool {
-        self.input.buffer().is_empty()
+        !self.input.buffer().contains(&b'\n')
     }
 }
 
 /// Reads `lines` on a separate thread and returns chunks of at most `records_max` lines.
 ///
 /// The channel ends with the input, or after an error. If the receiver is dropped, the thread ends
-/// at its next chunk.
+/// at its next chunk. Must be called inside a tokio runtime.
 pub(crate) fn read_ahead<R: Read + Send + 'static>(mut lines: Lines<R>, records_max: u32) -> Result<Chunks> {
+    let runtime = Handle::current();
     let (chunks, receiver) = mpsc::channel(CHUNKS_WAITING);
     let thread = std::thread::Builder::new().name("input".to_owned()).spawn(move || {
         loop {
             let (chunk, ended) = read_chunk(&mut lines, narrow(u64::from(records_max)));
-            if !chunk.is_empty() && chunks.blocking_send(Ok(chunk)).is_err() {
+            if let Some(ended) = ended {
+                runtime.spawn(pass_end(chunks, chunk, ended));
                 return;
             }
-            match ended {
-                None => {}
-                Some(Ok(())) => return,
-                Some(Err(error)) => {
-                    // Without a receiver nothing needs the reason.
-                    drop(chunks.blocking_send(Err(error)));
-                    return;
-                }
+            if chunks.blocking_send(Ok(chunk)).is_err() {
+                return;
             }
         }
     });
     thread.map(|_| receiver).map_err(|source| CliError::Runtime { source })
+}
+
+/// Passes on the last chunk, and how the input has ended.
+///
+/// It waits with a timer of the runtime, which also delivers the signals. So a busy machine delays both alike.
+async fn pass_end(
+    chunks: mpsc::Sender<Result<Vec<Line>, InputError>>,
+    last: Vec<Line>,
+    ended: Result<(), InputError>,
+) {
+    sleep(SIGNAL_DELAY).await;
+
+    // Without a receiver nothing needs them.
+    if !last.is_empty() {
+        drop(chunks.send(Ok(last)).await);
+    }
+    if let Err(error) = ended {
+        drop(chunks.send(Err(error)).await);
+    }
 }
 
 /// Reads one chunk. Also returns how the input ended, if it did.
@@ -239,6 +265,9 @@ fn read_chunk<R: Read>(
             Ok(Some(line)) => chunk.push(line),
             Ok(None) => return (chunk, Some(Ok(()))),
             Err(error) => return (chunk, Some(Err(error))),
+        }
+        if lines.has_ended {
+            return (chunk, Some(Ok(())));
         }
         if lines.may_wait() {
             break;
@@ -369,15 +398,15 @@ mod tests {
         }
     }
 
-    #[test]
-    fn chunks_have_a_size_limit_and_contain_all_lines_before_an_error() {
+    #[tokio::test]
+    async fn chunks_have_a_size_limit_and_contain_all_lines_before_an_error() {
         let key = syntax(Format::Lines, Key::Column(2));
         let lines = Lines::new(&b"1,a\n2,b\n3,c\nbad\n5,e\n"[..], key);
         let mut chunks = read_ahead(lines, 2).unwrap();
-        assert_eq!(chunks.blocking_recv().unwrap().unwrap().len(), 2);
-        assert_eq!(chunks.blocking_recv().unwrap().unwrap().len(), 1);
-        assert!(matches!(chunks.blocking_recv(), Some(Err(InputError { line: 4, .. }))));
-        assert!(chunks.blocking_recv().is_none());
+        assert_eq!(chunks.recv().await.unwrap().unwrap().len(), 2);
+        assert_eq!(chunks.recv().await.unwrap().unwrap().len(), 1);
+        assert!(matches!(chunks.recv().await, Some(Err(InputError { line: 4, .. }))));
+        assert!(chunks.recv().await.is_none());
     }
 
     /// An input that returns one line and then blocks until it is dropped.
@@ -392,12 +421,12 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_line_is_passed_on_when_no_more_input_is_available() {
+    #[tokio::test]
+    async fn a_line_is_passed_on_when_no_more_input_is_available() {
         let (end, ended) = std::sync::mpsc::sync_channel(0);
         let mut chunks = read_ahead(Lines::new(SlowInput(ended, false), Syntax::default()), 1_000).unwrap();
-        assert_eq!(chunks.blocking_recv().unwrap().unwrap().len(), 1);
+        assert_eq!(chunks.recv().await.unwrap().unwrap().len(), 1);
         drop(end);
-        assert!(chunks.blocking_recv().is_none());
+        assert!(chunks.recv().await.is_none());
     }
 }

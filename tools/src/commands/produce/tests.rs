@@ -1,6 +1,6 @@
 //! A real signal cannot be timed to arrive between two steps. So a future stands in for it.
 
-use std::future::{pending, ready};
+use std::future::ready;
 
 use super::*;
 use crate::local::{self, Layout};
@@ -18,17 +18,4 @@ async fn a_signal_from_before_the_sending_ends_it() {
     let sent = Box::pin(send(&client, "orders", Shape::default(), chunks, |_| {}, ready(Ok(())))).await;
 
     assert!(matches!(sent, Err(CliError::Interrupted)));
-}
-
-/// Regression: Ctrl-C ended the program that wrote the input. `produce` could see the end of the input before
-/// its own signal, and exit with 0.
-#[tokio::test]
-async fn a_signal_just_after_the_end_of_the_input_is_a_failure() {
-    let late = async {
-        tokio::task::yield_now().await;
-        Ok(())
-    };
-
-    assert!(matches!(check_end_of_input(late).await, Err(CliError::Interrupted)));
-    check_end_of_input(pending()).await.unwrap();
 }
