@@ -123,10 +123,12 @@ impl Summary {
         self.failed.is_empty()
     }
 
+    /// The violations come last, because some CI systems keep only the end of a log.
     pub(crate) fn text(&self) -> String {
-        let mut lines: Vec<String> = self.failed.iter().map(|(seed, failure)| failure.text(*seed)).collect();
-        lines.extend(self.events.iter().map(|(event, count)| format!("{count:>8}  {event}")));
+        let mut lines: Vec<String> =
+            self.events.iter().map(|(event, count)| format!("{count:>8}  {event}")).collect();
         lines.push(self.pairs.to_string().trim_end().to_owned());
+        lines.extend(self.failed.iter().map(|(seed, failure)| failure.text(*seed).trim_end().to_owned()));
 
         let failed: Vec<&u64> = self.failed.keys().collect();
         let result =
@@ -223,5 +225,20 @@ mod tests {
         Summary::default().add(place, history, Err(ChaosError::broken("a gap".to_owned()))).unwrap();
         let report = last_lines(&dir.path().join(REPORT), 10);
         assert!(report.contains("LOSE ALL NODES | BROKEN: seed 7: a gap"), "{report}");
+    }
+
+    /// Regression: a seed failed in CI, which kept only the last ten lines. These listed the pairs that
+    /// had never met, so the violation was unknown.
+    #[test]
+    fn the_summary_ends_with_the_violations() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut history = History::new();
+        history.count("backups");
+        let place = RunFlags { seed: 7, dir: dir.path().to_owned(), server: PathBuf::new() };
+        let mut summary = Summary::default();
+        summary.add(place, history, Err(ChaosError::broken("a gap".to_owned()))).unwrap();
+
+        let text = summary.text();
+        assert_eq!(text.lines().nth_back(2), Some("BROKEN: seed 7: a gap"), "{text}");
     }
 }
