@@ -31,6 +31,8 @@ const SHIFTS: [i64; 4] = [-8 * 86_400, -7_200, 7_200, 8 * 86_400];
 const WITHOUT_VOLUME: Duration = Duration::from_secs(8);
 /// A node gets the groups that it is to lead 5 s after its start.
 const LEADERS_MOVED: Duration = Duration::from_secs(6);
+/// No step adds this user.
+const NO_USER: &str = "nobody";
 
 impl World<'_> {
     /// Creates a channel that no other step has used.
@@ -128,6 +130,8 @@ impl World<'_> {
         sleep(WITHOUT_VOLUME).await;
         self.site.cluster.end(&nodes, ProcessSignal::Kill).await?;
 
+        // A killed node may have asked to join. A later change of the catalogue commits behind that request.
+        retry("changes its catalogue", async || self.site.client.admin().remove_user(NO_USER).await).await?;
         let after = self.incarnations().await?;
         for node in &nodes {
             if before.get(node) == after.get(node) {

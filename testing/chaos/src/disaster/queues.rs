@@ -31,11 +31,12 @@ const PARTITIONS: u32 = 3;
 /// The group that works, and the one that does not.
 const BUSY: &str = "senders";
 const IDLE: &str = "auditors";
-/// The settings of [`BUSY`]. No lock expires during the test.
+const LOCK_MS: &str = "share.record.lock.duration.ms";
+/// The settings of [`BUSY`]. No lock of the lost cluster expires during the test.
 const SETTINGS: [(&str, &str); 3] = [
     ("errors.deadletterqueue.copy.record.enable", "true"),
     (DEAD_LETTER_CHANNEL, LETTERS),
-    ("share.record.lock.duration.ms", "3600000"),
+    (LOCK_MS, "3600000"),
 ];
 const BACKUPS: usize = 2;
 /// A delay that does not end during the test.
@@ -245,12 +246,12 @@ impl World<'_> {
         };
 
         retry("adds a partition", add).await?;
-        let has_all = async || match client.active_channel(CHANNEL).await {
-            Ok(info) if info.partitions.len() > 2 => Ok(()),
+        // A producer may learn the partitions from a node that is behind.
+        let knows_all = async || match client.producer(CHANNEL, ProducerOptions::default()).await {
+            Ok(producer) if producer.summary().partitions.len() > 2 => Ok(producer),
             other => Err(format!("{other:?}")),
         };
-        retry("opens new logs", has_all).await?;
-        shop.producer = client.producer(CHANNEL, ProducerOptions::default()).await?;
+        shop.producer = retry("opens new logs", knows_all).await?;
 
         let idle_starts = shop.starts(IDLE).await?;
         let [a, b] = [(); 2].map(|()| Box::pin(shop.work(self.rng.fork())));
