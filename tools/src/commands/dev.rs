@@ -39,8 +39,12 @@ const LOG_LINES: usize = 3;
 /// They come from so many bytes at the end of the log.
 const LOG_BYTES: u64 = 4 << 10;
 /// A single node has no rival, so it need not wait before it elects itself.
-const QUICK_ELECTION: [&str; 3] =
-    ["--raft-heartbeat-ticks=1", "--raft-election-ticks-min=2", "--raft-election-ticks-max=3"];
+const QUICK_ELECTION: [&str; 4] = [
+    "--raft-tick-ms=5",
+    "--raft-heartbeat-ticks=1",
+    "--raft-election-ticks-min=2",
+    "--raft-election-ticks-max=3",
+];
 /// The bytes of a path that would mean something else in a URL.
 const NOT_IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#');
 
