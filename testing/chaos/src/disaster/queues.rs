@@ -31,12 +31,11 @@ const PARTITIONS: u32 = 3;
 /// The group that works, and the one that does not.
 const BUSY: &str = "senders";
 const IDLE: &str = "auditors";
-const LOCK_MS: &str = "share.record.lock.duration.ms";
-/// The settings of [`BUSY`]. No lock of the lost cluster expires during the test.
+/// The settings of [`BUSY`]. No lock expires during the test.
 const SETTINGS: [(&str, &str); 3] = [
     ("errors.deadletterqueue.copy.record.enable", "true"),
     (DEAD_LETTER_CHANNEL, LETTERS),
-    (LOCK_MS, "3600000"),
+    ("share.record.lock.duration.ms", "3600000"),
 ];
 const BACKUPS: usize = 2;
 /// A delay that does not end during the test.

@@ -15,9 +15,7 @@ use tidelog_messages::protocol::OffsetSpec;
 use tidelog_wire::ids::Offset;
 use tidelog_wire::lengths::wide;
 
-use super::{
-    BACKUPS, BUSY, CHANNEL, Fate, IDLE, JobId, Jobs, LETTERS, LOCK_MS, WAIT, now_ms, queues_of, settings,
-};
+use super::{BACKUPS, BUSY, CHANNEL, Fate, IDLE, JobId, Jobs, LETTERS, WAIT, now_ms, queues_of, settings};
 use crate::disaster::kafka::retry;
 use crate::disaster::world::{LostCluster, World, ensure_none};
 use crate::error::{ChaosError, Result};
@@ -65,11 +63,6 @@ impl World<'_> {
         if own != settings() {
             return Err(ChaosError::broken(format!("the share group {BUSY} has the settings {own:?}")));
         }
-
-        // An election can lose the answer to a take. Its jobs must return before the test gives up.
-        let admin = || self.site.client.admin();
-        let reset = async || admin().configure_share_group(BUSY, Vec::new(), vec![LOCK_MS.to_owned()]).await;
-        retry("configures a share group", reset).await?;
 
         let last = BACKUPS + 1;
         self.check_jobs(jobs, CHANNEL, LETTERS, last).await?;
