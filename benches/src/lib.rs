@@ -42,7 +42,6 @@ use tempfile::TempDir;
 /// Runs `bench` with the arguments of the command line and prints its report. Its data is in
 /// `folder`, which is created if needed. After an error it prints no figures, because half a run means
 /// nothing.
-#[must_use]
 pub fn run(bench: Bench, folder: &str) -> ExitCode {
     match try_run(bench, Path::new(folder)) {
         Ok(text) => {

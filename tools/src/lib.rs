@@ -47,7 +47,6 @@ use online::Timeouts;
 use output::Output;
 
 /// Runs the command in the arguments of this process.
-#[must_use]
 pub fn main() -> ExitCode {
     let matches = examples::command_line().get_matches();
     let names_profile = matches.value_source("profile") == Some(ValueSource::CommandLine);

@@ -101,7 +101,6 @@ impl Effects {
     }
 
     /// Completes after `time`.
-    #[must_use]
     pub fn sleep(&self, time: Duration) -> Job {
         self.executor.sleep(time)
     }

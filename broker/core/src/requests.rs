@@ -37,7 +37,6 @@ const QUOTA_WAIT_MAX: Duration = Duration::from_secs(30);
 
 impl Broker {
     /// Answers a request without batches on this node.
-    #[must_use]
     pub fn answer(&self, request: Request) -> BoxFuture<'_, Result<Answer, BrokerError>> {
         // On the heap, because some requests ask all nodes, and so call this method again.
         Box::pin(answer(self, request))
@@ -78,7 +77,6 @@ impl Broker {
     /// They count for the client's quota on this node.
     ///
     /// After an error, this call has stored no record, unless the error has `Retry::MayHaveCommitted`.
-    #[must_use]
     pub fn append_records<'a>(
         &'a self,
         append: ChannelAppend<'a>,

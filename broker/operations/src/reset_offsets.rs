@@ -179,6 +179,7 @@ async fn target(client: &AdminClient, channel: &str, log: LogId, to: ResetPositi
 ///
 /// # Errors
 /// The group has members, a queue has locked or dead records, or a leader does not answer.
+#[expect(clippy::result_large_err, reason = "a reset is rare, and waits for the network")]
 pub async fn apply(
     client: &AdminClient,
     name: &str,

@@ -36,7 +36,7 @@ pub(crate) fn advice(arguments: &[String], config: Option<PathBuf>, data_dir: Op
     let mut words = vec![program, "doctor".to_owned()];
 
     // The doctor needs one of the two, and this is the directory of a node without any setting.
-    let default = Some(Path::new("tidelog-data")).filter(|_| config.is_none());
+    let default = config.is_none().then_some(Path::new("tidelog-data"));
     for (flag, path) in
         [("--config", config.as_deref()), ("--data-dir", data_dir.or(named_dir.as_deref()).or(default))]
     {

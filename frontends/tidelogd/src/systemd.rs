@@ -77,7 +77,7 @@ fn write(mut queued: mpsc::Receiver<Message>) {
             Message::Status(text) => NotifyState::Status(text),
         };
 
-        let failure = sd_notify::notify(false, &[state]).err().map(NotifyError);
+        let failure = sd_notify::notify(&[state]).err().map(NotifyError);
         if let Some(failure) = failure.as_ref().filter(|_| !has_failed) {
             tracing::warn!("{failure}");
         }

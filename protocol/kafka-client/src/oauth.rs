@@ -130,7 +130,7 @@ impl OauthClient {
     }
 
     async fn ask(&self) -> reqwest::Result<(u16, Value)> {
-        rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
+        tidelog_tls::install_provider();
         let client = Client::builder().redirect(Policy::none()).timeout(ANSWER_MAX).user_agent("tidelog");
         let client = match &self.authorities {
             _ if self.url.scheme() == "http" => client.no_proxy().tls_certs_only([]),

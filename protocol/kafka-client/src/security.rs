@@ -88,7 +88,7 @@ fn tls(properties: &mut Properties) -> Result<Arc<ClientConfig>, String> {
             .to_owned());
     }
 
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = tidelog_tls::provider();
     let chains =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots(properties)?), Arc::clone(&provider));
     let chains =

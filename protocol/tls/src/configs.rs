@@ -41,8 +41,20 @@ impl Protocol {
     }
 }
 
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+/// The cryptography of all TLS connections: that of ring, which has no post-quantum key exchange.
+#[must_use]
+#[expect(
+    deprecated,
+    reason = "for its lack of post-quantum algorithms; ring is our only cryptography library"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Makes [`provider`] the cryptography of this process, unless the process has chosen one already.
+/// The HTTP client needs one, also for plain HTTP.
+pub fn install_provider() {
+    Arc::unwrap_or_clone(provider()).install_default().unwrap_or_default();
 }
 
 impl Credentials {

@@ -50,7 +50,8 @@ mod verify;
 
 pub use authority::{Authority, PemPair};
 pub use configs::{
-    Protocol, client_config, client_endpoint_config, endpoint_config, login_config, server_config,
+    Protocol, client_config, client_endpoint_config, endpoint_config, install_provider, login_config,
+    provider, server_config,
 };
 pub use credentials::authorities::Authorities;
 pub use credentials::{CertificateFacts, Credentials, PemFile};

@@ -51,7 +51,7 @@ pub(crate) struct RandomIds {
 
 impl RandomIds {
     pub(crate) fn new() -> Self {
-        Self { random: rustls::crypto::ring::default_provider().secure_random }
+        Self { random: crate::provider().secure_random }
     }
 }
 

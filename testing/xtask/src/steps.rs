@@ -21,9 +21,9 @@ pub(crate) const FUZZ_SECONDS: u32 = 4;
 /// The seed of the property tests in the gate, so that a commit has the same result everywhere.
 pub(crate) const GATE_TEST_SEED: u64 = 1;
 /// The dependency checker. The version is pinned, so that the gate has the same result everywhere.
-const CARGO_DENY: Tool = Tool { program: "cargo-deny", version: "0.20.2" };
+const CARGO_DENY: Tool = Tool { program: "cargo-deny", version: "0.22.3" };
 /// Renders the book.
-const MDBOOK: Tool = Tool { program: "mdbook", version: "0.5.2" };
+const MDBOOK: Tool = Tool { program: "mdbook", version: "0.5.4" };
 /// Make the Debian package and the SBOM.
 const PACKAGERS: [Tool; 2] =
     [Tool { program: "cargo-deb", version: "3.8.0" }, Tool { program: "cargo-cyclonedx", version: "0.5.10" }];

@@ -51,7 +51,7 @@ impl Page {
 
     async fn request(url: String) -> reqwest::Result<Self> {
         // The client needs cryptography also for plain HTTP, but not the authorities of this machine.
-        rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
+        tidelog_tls::install_provider();
         let client = Client::builder().tls_certs_only([]).no_proxy().redirect(Policy::none()).build()?;
         let mut answer = client.get(url).send().await?;
         let mut body = Vec::new();

@@ -128,7 +128,6 @@ impl<'a> Access<'a> {
 
     /// Completes once `keys` are no longer those of the user: the user was removed, or has another
     /// password. The connection must then end, because it may belong to somebody else than the user.
-    #[must_use]
     pub fn login_ended(self, user: String, keys: ScramKeys) -> BoxedFuture<()> {
         let watched = self.context.attached().map(|handle| (handle.clone(), handle.watch_catalogue()));
         Box::pin(async move {

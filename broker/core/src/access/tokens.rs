@@ -147,7 +147,6 @@ impl Access<'_> {
     }
 
     /// Completes once `user` gets a password. A login with a token must then end, because the name is somebody else's.
-    #[must_use]
     pub fn token_login_ended(self, user: String) -> BoxedFuture<()> {
         let watched = self.context.attached().map(|handle| handle.watch_catalogue());
         Box::pin(async move {

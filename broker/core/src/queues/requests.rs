@@ -75,7 +75,6 @@ impl<'a> WorkQueues<'a> {
     ///
     /// The request is queued **before this function returns**. The future completes once a quorum has the change. It fails
     /// with [`BrokerError::LockLost`] if the worker lacks a lock. The records that it gives up get the `report`.
-    #[must_use]
     pub fn acknowledge(
         self,
         group: &str,

@@ -94,7 +94,8 @@ fn of_log(mirrors: &Mirrors, log: LogId) -> Option<TailInfo> {
     let readers = mirrors.handle.readers();
     // The mode comes before the end. So the end of a log that is not writable is final.
     let marks = readers.mirror_marks(log)?;
-    let end = Some(readers.reader(log)?.end()).filter(|_| marks.mode != LogMode::Writable);
+    let reader = readers.reader(log)?;
+    let end = (marks.mode != LogMode::Writable).then(|| reader.end());
     let is_own =
         marks.mode != LogMode::Mirrored || marks.halt.is_some_and(|halt| OWN_RECORDS.contains(&halt.code));
     let has_own_records = is_own && end != Some(readers.log_start(log)?);

@@ -79,7 +79,7 @@ fn recordings(script: &mut Script) {
             records,
             ..Default::default()
         };
-        log.committed = Some(data).filter(|_| topic != "m-plain");
+        log.committed = (topic != "m-plain").then_some(data);
     }
 
     script.log("m-open", 0).committed = Some(recorded_fetch("fetch-committed-m-open-0-at-0"));

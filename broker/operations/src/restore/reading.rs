@@ -284,7 +284,7 @@ impl ReadProgress {
 
         self.is_other_history |= self.known.is_some_and(|known| known.0 == offsets.end && known.1 != chain);
         if !(has_gap && self.transactions.has_open()) {
-            let chain = Some(chain).filter(|_| !self.is_broken);
+            let chain = (!self.is_broken).then_some(chain);
             match batch {
                 Some(batch) => {
                     self.transactions.note(offsets.start, batch);

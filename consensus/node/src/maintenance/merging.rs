@@ -95,6 +95,7 @@ pub(super) async fn merge_damaged(
     }
 }
 
+#[expect(clippy::result_large_err, reason = "a merge is rare, and waits for files and the network")]
 impl Attempt {
     /// Returns the merge behind the segment, or `None` if the segment is unchanged. Blocks on files.
     async fn run(self, node: &NodeHandle, mut merge: Merge) -> Result<Option<Merge>, MergeError> {

@@ -111,7 +111,7 @@ impl SurvivingReplica {
         let committed = current().map(|other| other.committed).fold(self.committed, RaftIndex::max);
         let longer = current().filter(|other| self.lacks_entries_of(other));
         let longer = longer.max_by_key(|other| length(other.last)).copied();
-        let own = Some(self.replica).filter(|_| self.is_whole);
+        let own = self.is_whole.then_some(self.replica);
         let seen: BTreeSet<ReplicaId> = others()
             .filter(|other| other.condition == Condition::Intact)
             .map(|other| other.replica)

@@ -108,7 +108,7 @@ pub(super) struct Writer {
 impl Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let take = |free: usize| free.checked_sub(bytes.len());
-        if self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
+        if self.free.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
             self.inner.write_all(&bytes[..bytes.len() / 2])?;
             // raft-engine recognizes its own error by this text.
             return Err(io::Error::new(ErrorKind::StorageFull, "nospace"));

@@ -220,7 +220,8 @@ pub(super) fn is_begun(bytes: &[u8], file: FileNumber) -> bool {
 /// Distance to the next position where a batch may start. The length of a batch starts with a zero
 /// byte, but is not zero.
 fn to_next(rest: &[u8]) -> usize {
-    let whole = rest.chunks_exact(ZEROS.len()).take_while(|chunk| **chunk == ZEROS).count();
+    let (chunks, _) = rest.as_chunks();
+    let whole = chunks.iter().take_while(|chunk| **chunk == ZEROS).count();
     // A header may start with the last zeros before the next other byte.
     whole.saturating_mul(ZEROS.len()).saturating_sub(HEAD).max(1)
 }

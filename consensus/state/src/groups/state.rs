@@ -232,7 +232,6 @@ impl ConsumerState {
     }
 
     /// All consumer groups, by name.
-    #[must_use]
     pub fn groups(&self) -> impl ExactSizeIterator<Item = (&str, &ConsumerGroup)> {
         self.groups.iter().map(|(name, group)| (name.as_str(), group))
     }

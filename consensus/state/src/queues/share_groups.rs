@@ -92,7 +92,6 @@ impl ShareGroups {
     }
 
     /// All share groups, by name.
-    #[must_use]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Arc<ShareGroup>)> {
         self.groups.iter().map(|(name, group)| (name.as_str(), group))
     }

@@ -132,7 +132,12 @@ impl Cloud {
     ) -> Result<Self, ObjectError> {
         // The HTTP client uses the cryptography of the process, also for plain HTTP. If another part of
         // this process has already chosen one, that stays.
-        rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
+        #[expect(
+            deprecated,
+            reason = "for its lack of post-quantum algorithms; ring is our only cryptography library"
+        )]
+        let provider = rustls::crypto::ring::default_provider();
+        provider.install_default().unwrap_or_default();
         let store = build().map_err(|error| unusable(&bucket, &error))?;
         Ok(Self { store, bucket, folder })
     }

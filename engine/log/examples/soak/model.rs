@@ -112,7 +112,8 @@ impl Follower {
             return Err(format!("offset {at} follows {}", self.next));
         }
 
-        let mut parts = found.chunks_exact(8).filter_map(|part| part.try_into().ok().map(u64::from_le_bytes));
+        let (parts, _) = found.as_chunks();
+        let mut parts = parts.iter().copied().map(u64::from_le_bytes);
         let (Some(generation), Some(writer), Some(number)) = (parts.next(), parts.next(), parts.next())
         else {
             return Err(format!("offset {at}: a record of {} bytes", found.len()));

@@ -407,7 +407,7 @@ fn what_a_lost_checkpoint_said_of_a_log_its_files_say_too() {
 
         let engine = engine(&disk);
         let known = engine.log_as_of(LOG, CONFIG, RaftIndex(at), 1_000_000).unwrap();
-        assert_eq!(LogState { epochs: state.epochs.clone(), ..known.state.clone() }, state, "entry {at}");
+        assert_eq!(LogState { epochs: state.epochs.clone(), ..known.state }, state, "entry {at}");
         assert_eq!(known.state.epochs.last().unwrap().0, LeaderEpoch(5));
 
         let again = known.producers.check(&ProducerStamp::of(&once).unwrap());

@@ -7,7 +7,7 @@
 
 use std::fmt::Write as _;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::Excerpt;
 use tidelog_wire::lengths::wide;
 
@@ -29,7 +29,7 @@ pub(super) enum Format {
 }
 
 /// A name or a message that may contain any character.
-pub(super) fn name(name: &str) -> Markup {
+pub(super) fn name(name: &str) -> Html {
     html! { bdi { (marked(name.as_bytes(), usize::MAX)) } }
 }
 
@@ -39,7 +39,7 @@ pub(super) fn plain(name: &str) -> String {
 }
 
 /// At most `bytes_max` bytes of a key, a value or a header, and how many more there are.
-pub(super) fn excerpt(excerpt: Option<&Excerpt>, format: Format, bytes_max: usize) -> Markup {
+pub(super) fn excerpt(excerpt: Option<&Excerpt>, format: Format, bytes_max: usize) -> Html {
     let Some(Excerpt { bytes, length }) = excerpt else { return html! { span.faint { "null" } } };
     let shown = bytes.get(..bytes_max).unwrap_or(bytes);
     let more = length.saturating_sub(wide(shown.len()));
@@ -63,7 +63,7 @@ fn is_hidden(letter: char) -> bool {
     formats || letter.is_control() && !matches!(letter, '\n' | '\t')
 }
 
-fn marked(bytes: &[u8], marks_max: usize) -> Markup {
+fn marked(bytes: &[u8], marks_max: usize) -> Html {
     // Each mark with the text before it.
     let mut parts = Vec::new();
     let mut rest = String::new();

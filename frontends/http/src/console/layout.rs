@@ -1,6 +1,6 @@
 //! The frame of every page: navigation, login, the verdict, and whether the page is current.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::pages::{Route, SECTIONS};
 use super::verdict::RenderedVerdict;
@@ -36,7 +36,7 @@ const DONE: [(&str, &str); 20] = [
     ("acknowledged", "The loss is acknowledged."),
 ];
 
-pub(super) fn document(route: &Route, visit: &Visit, verdict: &RenderedVerdict, page: &Page) -> Markup {
+pub(super) fn document(route: &Route, visit: &Visit, verdict: &RenderedVerdict, page: &Page) -> Html {
     let here = visit.link_with(&[]);
     let query = here.find('?').and_then(|at| here.get(at..)).unwrap_or_default();
     let may_view = visit.caller.viewing().is_ok();
@@ -86,7 +86,7 @@ pub(super) fn document(route: &Route, visit: &Visit, verdict: &RenderedVerdict, 
     }
 }
 
-fn top(route: &Route, visit: &Visit, here: &str, cluster: Option<&str>) -> Markup {
+fn top(route: &Route, visit: &Visit, here: &str, cluster: Option<&str>) -> Html {
     let now = text::now();
     html! {
         div.top {

@@ -4,7 +4,7 @@
 //! - The SVG has placeholders for colours. The style sheet replaces them for light and dark pages.
 //! - The legend has the newest and the highest value as text, so nobody depends on the picture.
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use parking_lot::Mutex;
 use plotters::coord::Shift;
 use plotters::prelude::*;
@@ -75,11 +75,11 @@ struct Window {
 
 /// The plots that were drawn last. All callers get the same, and they change only every few seconds.
 #[derive(Default)]
-pub(super) struct Cache(Mutex<Option<(Vec<Sample>, TimestampMs, Markup)>>);
+pub(super) struct Cache(Mutex<Option<(Vec<Sample>, TimestampMs, Html)>>);
 
 impl Cache {
     /// All plots of `samples`, up to the present.
-    pub(super) fn history(&self, samples: Vec<Sample>) -> Markup {
+    pub(super) fn history(&self, samples: Vec<Sample>) -> Html {
         let now = TimestampMs(text::now().get() / REDRAWN_MS * REDRAWN_MS);
         let mut last = self.0.lock();
         last.take_if(|(drawn, at, _)| *at != now || *drawn != samples);
@@ -92,7 +92,7 @@ impl Cache {
 }
 
 /// All plots of `samples`, which end at `now`.
-fn history(samples: &[Sample], now: TimestampMs) -> Markup {
+fn history(samples: &[Sample], now: TimestampMs) -> Html {
     let end = samples.last().map_or(now, |last| last.time.max(now)).get();
     let age = end.saturating_sub(samples.first().map_or(end, |first| first.time.get()));
     let (span, distance) = SPANS.into_iter().find(|(span, _)| span * MINUTE_MS >= age).unwrap_or((60, 15));
@@ -107,7 +107,7 @@ fn history(samples: &[Sample], now: TimestampMs) -> Markup {
 }
 
 impl Plot {
-    fn figure(&self, samples: &[Sample], window: &Window) -> Markup {
+    fn figure(&self, samples: &[Sample], window: &Window) -> Html {
         let lines = self.lines.map(|(_, value)| {
             let shown = samples.iter().filter(|sample| sample.time.get() >= window.times.start);
             runs(&shown.map(|sample| (sample.time.get(), value(sample))).collect::<Vec<_>>(), SAMPLE_MS)
@@ -175,7 +175,7 @@ impl Plot {
 }
 
 /// A small line of earlier lags, from 0 to the highest, and a word for its direction.
-pub(super) fn trend(values: &[Option<u64>]) -> Markup {
+pub(super) fn trend(values: &[Option<u64>]) -> Html {
     let known: Vec<u64> = values.iter().flatten().copied().collect();
     // The lag of a consumer that keeps up goes up and down. It grows only if all recent values are above
     // all earlier ones.
@@ -202,11 +202,11 @@ pub(super) fn trend(values: &[Option<u64>]) -> Markup {
     html! { span.trend { span aria-hidden="true" { (picture) } (direction) } }
 }
 
-fn svg(width: u32, height: u32, draw: &dyn Fn(&DrawingArea<SVGBackend<'_>, Shift>) -> DrawResult) -> Markup {
+fn svg(width: u32, height: u32, draw: &dyn Fn(&DrawingArea<SVGBackend<'_>, Shift>) -> DrawResult) -> Html {
     let mut svg = String::new();
     let drawn = draw(&SVGBackend::with_string(&mut svg, (width, height)).into_drawing_area());
     // The picture has only numbers and our own labels, and plotters escapes those.
-    drawn.map_or_else(|error| html! { "The plot failed: " (error) }, |()| PreEscaped(svg))
+    drawn.map_or_else(|error| html! { "The plot failed: " (error) }, |()| Html::from_already_escaped(svg))
 }
 
 /// Splits points where a value is unknown or missing. Without gaps, they are `interval` apart.

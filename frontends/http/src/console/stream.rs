@@ -24,7 +24,7 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use maud::{Markup, html};
+use maud::{Html, html};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tidelog_messages::access::Attributes;
@@ -140,7 +140,7 @@ impl Stream {
             ticks.tick().await;
             let render = async {
                 let verdict = verdict::render(&self.visit.caller, in_full).await;
-                (vec![("verdict", verdict.region.0.into())], TICK)
+                (vec![("verdict", verdict.region.into_string().into())], TICK)
             };
             let regions = changed(&mut sent, fresh(&feed, Box::pin(render)).await);
             self.send(json!({ "regions": regions, "time": text::time(text::now()) })).await?;
@@ -166,7 +166,7 @@ impl Stream {
                 let (page, busy) = timed(self.route.render(&self.visit)).await;
                 let mut regions = vec![trouble(page.as_ref().err())];
                 let parts = page.into_iter().flat_map(|page| page.parts);
-                regions.extend(parts.filter_map(|(id, part)| Some((id?, part.0.into()))));
+                regions.extend(parts.filter_map(|(id, part)| Some((id?, part.into_string().into()))));
                 (regions, if is_paced { self.feeds.pause(busy).max(2 * TICK) } else { TICK })
             };
 
@@ -187,7 +187,8 @@ impl Stream {
             let regions = changed(&mut sent, vec![trouble(step.problem.as_ref())]);
             match step.news {
                 Some((rows, cursor)) => {
-                    self.send(json!({ "regions": regions, "rows": rows.0, "cursor": cursor })).await?;
+                    self.send(json!({ "regions": regions, "rows": rows.into_string(), "cursor": cursor }))
+                        .await?;
                 }
                 None if regions.is_empty() => {}
                 None => self.send(json!({ "regions": regions })).await?,
@@ -221,8 +222,8 @@ fn changed(sent: &mut BTreeMap<&'static str, Arc<str>>, regions: Regions) -> Vec
 fn trouble(problem: Option<&Problem>) -> (&'static str, Arc<str>) {
     let notice =
         |problem: &Problem| Tone::Warn.notice(&format!("The data below is out of date. {}", problem.message));
-    let inner: Markup = problem.map_or_else(|| html! {}, notice);
-    ("trouble", region("trouble", inner).0.into())
+    let inner: Html = problem.map_or_else(|| html! {}, notice);
+    ("trouble", region("trouble", inner).into_string().into())
 }
 
 /// The result of `work`, and how long it has computed, without its waits.

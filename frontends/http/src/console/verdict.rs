@@ -2,7 +2,7 @@
 //!
 //! If the node has no verdict, the page says "unknown" and why. During recovery it shows the progress.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_broker::{Readiness, Stage};
 use tidelog_messages::protocol::{Finding, Health, Level, LossBudget, NextStep, Presence};
 use tidelog_wire::lengths::wide;
@@ -23,7 +23,7 @@ const OPEN_FINDINGS_MAX: usize = 4;
 pub(super) struct RenderedVerdict {
     /// The level, for the title of the page.
     pub(super) level: &'static str,
-    pub(super) region: Markup,
+    pub(super) region: Html,
 }
 
 pub(super) async fn render(caller: &HttpCaller, in_full: bool) -> RenderedVerdict {
@@ -52,13 +52,13 @@ fn capitalized(words: &str) -> String {
     letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect()
 }
 
-fn strip(tone: Tone, level: &str, detail: &Markup) -> Markup {
+fn strip(tone: Tone, level: &str, detail: &Html) -> Html {
     html! {
         p class={ "strip " (tone.class()) } data-level=(level) { (tone.state(&capitalized(level))) span { (detail) } }
     }
 }
 
-fn line(health: &Health) -> Markup {
+fn line(health: &Health) -> Html {
     let detail = html! {
         @if let Some(worst) = health.findings.first() {
             (prose(&capitalized(&worst.summary)))
@@ -71,7 +71,7 @@ fn line(health: &Health) -> Markup {
     strip(Tone::of_level(health.level), health.level.name(), &detail)
 }
 
-fn full(health: &Health) -> Markup {
+fn full(health: &Health) -> Html {
     let tone = Tone::of_level(health.level);
     let level = health.level.name();
     let up = health.nodes.iter().filter(|node| node.presence == Presence::Up).count();
@@ -108,7 +108,7 @@ fn full(health: &Health) -> Markup {
     }
 }
 
-fn budget(LossBudget { before_unavailable, before_loss, zones }: LossBudget) -> Markup {
+fn budget(LossBudget { before_unavailable, before_loss, zones }: LossBudget) -> Html {
     let more =
         |nodes: Option<u32>| if nodes == Some(1) { "more node may fail" } else { "more nodes may fail" };
     html! {
@@ -132,7 +132,7 @@ fn budget(LossBudget { before_unavailable, before_loss, zones }: LossBudget) -> 
     }
 }
 
-fn finding(finding: &Finding, health: &Health) -> Markup {
+fn finding(finding: &Finding, health: &Health) -> Html {
     let key = format!("{} {:?} {:?}", finding.kind.name(), finding.nodes, finding.loss);
     let affected = &finding.affected;
     let unnamed = affected.channel_count.saturating_sub(wide(affected.channels.len()));
@@ -173,7 +173,7 @@ fn finding(finding: &Finding, health: &Health) -> Markup {
     }
 }
 
-fn next_step(finding: &Finding) -> Markup {
+fn next_step(finding: &Finding) -> Html {
     html! {
         @match &finding.next {
             NextStep::Run { command, effect } => { (widgets::command(command)) p.faint { (prose(&capitalized(effect))) } }
@@ -187,7 +187,7 @@ fn next_step(finding: &Finding) -> Markup {
 }
 
 /// What the overview shows instead of a verdict.
-fn missing(problem: &Problem, readiness: Option<&Readiness>) -> Markup {
+fn missing(problem: &Problem, readiness: Option<&Readiness>) -> Html {
     html! {
         div.card.verdict.neutral data-level="unknown" {
             div {

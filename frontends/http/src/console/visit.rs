@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::HeaderValue;
-use maud::{Markup, PreEscaped};
+use maud::Html;
 
 use super::plots;
 use crate::caller::HttpCaller;
@@ -122,7 +122,7 @@ pub(super) async fn within<T>(
 pub(super) struct Page {
     pub(super) title: String,
     /// From top to bottom. A stream keeps those with an id current.
-    pub(super) parts: Vec<(Option<&'static str>, Markup)>,
+    pub(super) parts: Vec<(Option<&'static str>, Html)>,
     /// Whether it only explains an error.
     pub(super) has_failed: bool,
 }
@@ -133,27 +133,27 @@ impl Page {
     }
 
     /// Adds a part that never changes. Forms belong here.
-    pub(super) fn fixed(mut self, markup: Markup) -> Self {
+    pub(super) fn fixed(mut self, markup: Html) -> Self {
         self.parts.push((None, markup));
         self
     }
 
     /// Adds a region. Several logins of one user share it, so it must not have the token of a form.
-    pub(super) fn live(mut self, id: &'static str, inner: Markup) -> Self {
+    pub(super) fn live(mut self, id: &'static str, inner: Html) -> Self {
         self.parts.push((Some(id), region(id, inner)));
         self
     }
 
     /// Adds the reason why a form was refused, below the heading.
-    pub(super) fn with_refusal(mut self, refusal: Markup) -> Self {
+    pub(super) fn with_refusal(mut self, refusal: Html) -> Self {
         self.parts.insert(self.parts.len().min(1), (None, refusal));
         self
     }
 }
 
 /// The element that a stream replaces.
-pub(super) fn region(id: &'static str, PreEscaped(inner): Markup) -> Markup {
-    PreEscaped(format!("<div id=\"{id}\">{inner}</div>"))
+pub(super) fn region(id: &'static str, inner: Html) -> Html {
+    Html::from_already_escaped(format!("<div id=\"{id}\">{}</div>", inner.into_string()))
 }
 
 /// What follows a form.

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::{Event, GroupState, Level};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::lengths::wide;
@@ -56,22 +56,22 @@ impl Tone {
     }
 
     /// A word with this colour and shape.
-    pub(super) fn state(self, word: &str) -> Markup {
+    pub(super) fn state(self, word: &str) -> Html {
         html! { span class={ "state " (self.class()) } { (word) } }
     }
 
     /// A box with a message.
-    pub(super) fn notice(self, message: &str) -> Markup {
+    pub(super) fn notice(self, message: &str) -> Html {
         html! { p class={ "notice " (self.class()) } { (prose(message)) } }
     }
 }
 
-pub(super) fn unknown() -> Markup {
+pub(super) fn unknown() -> Html {
     html! { span.unknown { "unknown" } }
 }
 
 /// A value, or the word "unknown".
-pub(super) fn known<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> Markup {
+pub(super) fn known<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> Html {
     value.map_or_else(unknown, |value| html! { (show(value)) })
 }
 
@@ -80,7 +80,7 @@ pub(super) fn node(node: NodeId) -> String {
 }
 
 /// A message of a node. It may quote what a client chose. Text between backticks becomes code.
-pub(super) fn prose(message: &str) -> Markup {
+pub(super) fn prose(message: &str) -> Html {
     if !message.matches('`').count().is_multiple_of(2) {
         return contents::name(message);
     }
@@ -92,7 +92,7 @@ pub(super) fn prose(message: &str) -> Markup {
 }
 
 /// An error, with a link to the page of its code.
-pub(super) fn problem(problem: &Problem) -> Markup {
+pub(super) fn problem(problem: &Problem) -> Html {
     html! {
         p.notice.bad role="alert" {
             @if let Some(code) = problem.code {
@@ -104,35 +104,35 @@ pub(super) fn problem(problem: &Problem) -> Markup {
 }
 
 /// A shell command with a button that copies it.
-pub(super) fn command(command: &str) -> Markup {
+pub(super) fn command(command: &str) -> Html {
     html! { span.command { code { (contents::name(command)) } button.copy type="button" { "Copy" } } }
 }
 
 /// The heading of a page, below links to the pages above it.
-pub(super) fn heading(above: &[(&str, String)], title: &str, actions: &Markup) -> Markup {
+pub(super) fn heading(above: &[(&str, String)], title: &str, actions: &Html) -> Html {
     html! {
         header {
             @if !above.is_empty() {
                 p.crumbs { @for (name, address) in above { a href=(address) { (contents::name(name)) } " / " } }
             }
             h1 { (contents::name(title)) }
-            @if !actions.0.is_empty() { div.actions { (actions) } }
+            @if !is_empty(actions) { div.actions { (actions) } }
         }
     }
 }
 
 /// A page that begins with its title as the [`heading`].
-pub(super) fn page(above: &[(&str, String)], title: &str, actions: &Markup) -> Page {
+pub(super) fn page(above: &[(&str, String)], title: &str, actions: &Html) -> Page {
     Page::new(title).fixed(heading(above, title, actions))
 }
 
 /// The heading of a section, with a short explanation.
-pub(super) fn section(title: &str, note: &str) -> Markup {
+pub(super) fn section(title: &str, note: &str) -> Html {
     html! { header { h2 { (title) } @if !note.is_empty() { p { (prose(note)) } } } }
 }
 
 /// Some values side by side.
-pub(super) fn facts(facts: &[(&str, Markup)]) -> Markup {
+pub(super) fn facts(facts: &[(&str, Html)]) -> Html {
     html! { dl.card.facts { @for (name, value) in facts { div { dt { (name) } dd { (value) } } } } }
 }
 
@@ -147,9 +147,14 @@ pub(super) enum Column<'a> {
     Actions,
 }
 
+/// Maud shows the text only to its owner, so this makes a copy.
+fn is_empty(part: &Html) -> bool {
+    part.clone().into_string().is_empty()
+}
+
 /// A table, or the sentence `blank` if it has no rows.
-pub(super) fn table(label: &str, columns: &[Column<'_>], rows: &Markup, blank: &str) -> Markup {
-    if rows.0.is_empty() {
+pub(super) fn table(label: &str, columns: &[Column<'_>], rows: &Html, blank: &str) -> Html {
+    if is_empty(rows) {
         return html! { p.card.blank { (prose(blank)) } };
     }
 
@@ -176,7 +181,7 @@ pub(super) fn table(label: &str, columns: &[Column<'_>], rows: &Markup, blank: &
 }
 
 /// A table of events.
-pub(super) fn events<'a>(events: impl Iterator<Item = &'a Event>, blank: &str) -> Markup {
+pub(super) fn events<'a>(events: impl Iterator<Item = &'a Event>, blank: &str) -> Html {
     let rows = html! {
         @for event in events {
             tr data-key=(event.number) {
@@ -202,7 +207,7 @@ pub(super) fn blank<'a>(visit: &Visit, without_filter: &'a str) -> &'a str {
 }
 
 /// The form that filters a list. `more` has further fields.
-pub(super) fn filter(visit: &Visit, label: &str, more: &Markup) -> Markup {
+pub(super) fn filter(visit: &Visit, label: &str, more: &Html) -> Html {
     html! {
         form.filters action=(link(visit.page, &[])) role="search" {
             @for name in ["name", "sort"] {
@@ -240,12 +245,12 @@ impl<'a> Pager<'a> {
     }
 
     /// A [`table`] with the rows of this page, and the links to other pages.
-    pub(super) fn table(&self, label: &str, columns: &[Column<'_>], rows: &Markup, blank: &str) -> Markup {
+    pub(super) fn table(&self, label: &str, columns: &[Column<'_>], rows: &Html, blank: &str) -> Html {
         html! { (table(label, columns, rows, blank)) (self.links()) }
     }
 
     /// The links to the pages before and after. Nothing if there are none.
-    pub(super) fn links(&self) -> Markup {
+    pub(super) fn links(&self) -> Html {
         let to = |number: usize| self.visit.link_with(&[(self.field, &number.to_string())]);
         let [first, last, total] =
             [self.rows.start + 1, self.rows.end, self.total].map(|n| text::count(wide(n)));
@@ -270,7 +275,7 @@ pub(super) enum Button<'a> {
 }
 
 /// The form of this page. `cancel` is the address of the way back.
-pub(super) fn form(visit: &Visit, fields: &Markup, button: Button<'_>, cancel: &str) -> Markup {
+pub(super) fn form(visit: &Visit, fields: &Html, button: Button<'_>, cancel: &str) -> Html {
     html! {
         form.card.form method="post" action=(link(visit.page, &[])) {
             (hidden("token", &visit.caller.form_token()))
@@ -291,14 +296,14 @@ pub(super) fn form_page(
     visit: &Visit,
     above: &[(&str, String)],
     title: &str,
-    fields: &Markup,
+    fields: &Html,
     button: Button<'_>,
 ) -> Page {
     let cancel = above.last().map_or("/", |(_, address)| address.as_str());
     page(above, title, &html! {}).fixed(form(visit, fields, button, cancel))
 }
 
-pub(super) fn hidden(name: &str, value: &str) -> Markup {
+pub(super) fn hidden(name: &str, value: &str) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
@@ -331,16 +336,16 @@ impl<'a> Field<'a> {
         Self { placeholder, ..self }
     }
 
-    pub(super) fn text(self, visit: &Visit) -> Markup {
+    pub(super) fn text(self, visit: &Visit) -> Html {
         self.input("text", "off", self.shown(visit))
     }
 
-    pub(super) fn number(self, visit: &Visit) -> Markup {
+    pub(super) fn number(self, visit: &Visit) -> Html {
         self.input("number", "off", self.shown(visit))
     }
 
     /// An `input` of any type. For a password, `value` is empty.
-    pub(super) fn input(self, kind: &str, autocomplete: &str, value: &str) -> Markup {
+    pub(super) fn input(self, kind: &str, autocomplete: &str, value: &str) -> Html {
         self.labelled(&html! {
             input id=(self.id()) type=(kind) name=(self.name) value=(value) required[self.is_required]
                 placeholder=(self.placeholder) aria-describedby=[self.hint_id()] autocomplete=(autocomplete)
@@ -348,7 +353,7 @@ impl<'a> Field<'a> {
         })
     }
 
-    pub(super) fn lines(self, visit: &Visit, rows: u32) -> Markup {
+    pub(super) fn lines(self, visit: &Visit, rows: u32) -> Html {
         self.labelled(&html! {
             textarea id=(self.id()) name=(self.name) rows=(rows) placeholder=(self.placeholder)
                 aria-describedby=[self.hint_id()] spellcheck="false" { "\n" (self.shown(visit)) }
@@ -356,7 +361,7 @@ impl<'a> Field<'a> {
     }
 
     /// A choice among values with their labels.
-    pub(super) fn choice(self, visit: &Visit, options: &[(impl AsRef<str>, impl AsRef<str>)]) -> Markup {
+    pub(super) fn choice(self, visit: &Visit, options: &[(impl AsRef<str>, impl AsRef<str>)]) -> Html {
         self.labelled(&html! {
             select id=(self.id()) name=(self.name) aria-describedby=[self.hint_id()] {
                 @for (value, label) in options {
@@ -378,7 +383,7 @@ impl<'a> Field<'a> {
         (!self.hint.is_empty()).then(|| format!("hint-{}", self.name))
     }
 
-    fn labelled(self, control: &Markup) -> Markup {
+    fn labelled(self, control: &Html) -> Html {
         html! {
             div.field {
                 label for=(self.id()) { (self.label) }

@@ -110,8 +110,7 @@ impl TestServer {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(authority.cert_pem().as_bytes()).unwrap()).unwrap();
 
-        let config =
-            rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let config = rustls::ClientConfig::builder_with_provider(tidelog_tls::provider());
         let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let settings = AdminSettings { tls, has_anonymous_clients: true, ..AdminSettings::default() };
         let served = Self::start(node.broker(LIMITS), "0.0.0.0", settings);

@@ -21,8 +21,7 @@ pub(super) fn client(
     ca: Option<&Path>,
     untrusted: fn(String) -> ServerError,
 ) -> Result<Client, ServerError> {
-    // The HTTP client uses the cryptography of the process. The archive may have chosen it already.
-    rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
+    tidelog_tls::install_provider();
     // Requests are rare. An idle connection that a firewall has dropped would look like an outage.
     let client = client.redirect(Policy::none()).pool_idle_timeout(Duration::from_secs(1));
     let client = match ca {

@@ -29,8 +29,7 @@ impl Traces {
     /// Starts the export, if `otlp.endpoint` is set. The receiver need not run.
     pub(super) fn start(broker: &Broker, settings: &Settings) -> Result<Option<Self>, ServerError> {
         let Some(endpoint) = &settings.otlp_endpoint else { return Ok(None) };
-        // The HTTP client uses the cryptography of the process. The archive may have chosen it already.
-        rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
+        tidelog_tls::install_provider();
 
         let exporter =
             SpanExporter::builder().with_http().with_endpoint(endpoint).build().map_err(|error| {

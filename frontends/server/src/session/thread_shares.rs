@@ -128,7 +128,6 @@ impl ThreadShare {
     }
 
     /// As [`ThreadShare::run`], for work that begins when the result is polled.
-    #[must_use]
     pub fn run_later<T: Send + 'static>(&self, work: BoxedFuture<T>) -> BoxedFuture<T> {
         let Some(account) = self.0.clone() else { return work };
         Box::pin(async move { account.run(pin!(work)).await })

@@ -99,7 +99,7 @@ impl Scene {
         let mut roots = RootCertStore::empty();
         roots.add(der(self.authority.cert_pem())).unwrap();
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = tidelog_tls::provider();
         let begun = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let begun = begun.unwrap().with_root_certificates(roots);
         let config = match user {

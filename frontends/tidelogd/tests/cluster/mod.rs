@@ -22,7 +22,7 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Records};
 
 /// A client for plain HTTP.
 pub(crate) fn http() -> reqwest::Client {
-    rustls::crypto::ring::default_provider().install_default().unwrap_or_default();
+    tidelog_tls::install_provider();
     reqwest::Client::builder().tls_certs_only([]).no_proxy().redirect(Policy::none()).build().unwrap()
 }
 

@@ -423,7 +423,8 @@ impl World<'_> {
 
     async fn move_cursor(&mut self, channel: &str, log: LogId) -> Result<()> {
         let name = self.rng.choice(CURSORS).unwrap_or_default();
-        let offset = Some(self.random_offset(log)).filter(|_| self.rng.u8(..5) > 0);
+        let offset = self.random_offset(log);
+        let offset = (self.rng.u8(..5) > 0).then_some(offset);
         self.history.used(Feature::Cursors);
         self.history.note(&format!("set the cursor {name} of {channel} ({log}) to {offset:?}"));
 

@@ -14,12 +14,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
-    Generation, INodeNo, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, Session, TimeOrNow, WriteFlags,
+    BackgroundSession, Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, SecurityContext,
+    Session, SetAttr, WriteFlags,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
@@ -252,33 +253,46 @@ impl Filesystem for FuseHandler {
         &self,
         _: &Request,
         ino: INodeNo,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
         let tree = self.tree();
-        let cut = size.map_or(Ok(()), |len| tree.truncate(ino.0, len));
+        let cut = changes.size.map_or(Ok(()), |len| tree.truncate(ino.0, len));
         match cut.and_then(|()| tree.facts(ino.0)) {
             Ok(facts) => reply.attr(&KEPT, &self.attributes(facts)),
             Err(error) => reply.error(errno(&error)),
         }
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         self.entered(text(name).and_then(|name| self.tree().make_directory(parent.0, name)), reply);
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, _: i32, reply: ReplyCreate) {
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: Mode,
+        _: Mode,
+        _: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyCreate,
+    ) {
         match text(name).and_then(|name| self.tree().create(parent.0, name)) {
             Ok(facts) => {
                 let attributes = self.attributes(facts);
@@ -304,6 +318,7 @@ impl Filesystem for FuseHandler {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !flags.is_empty() {
@@ -359,10 +374,10 @@ impl Filesystem for FuseHandler {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        if mode != 0 {
+        if !mode.is_empty() {
             return reply.error(Errno::EOPNOTSUPP);
         }
         done(self.tree().lengthen(ino.0, offset.saturating_add(length)), reply);

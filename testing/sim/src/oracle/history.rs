@@ -82,7 +82,7 @@ pub(crate) fn read_of(batch: &AnyBatch) -> Option<ReadBatch> {
     Some(ReadBatch {
         first: batch.base_offset()?,
         last: batch.last_offset()?,
-        name: Some(name).filter(|_| header.producer_id >= 0 && !header.is_transactional() && !is_forged),
+        name: (header.producer_id >= 0 && !header.is_transactional() && !is_forged).then_some(name),
         step: TransactionStep::of(header, batch.bytes()),
         content: xxh3_64(batch.bytes().get(CHAIN_FROM..).unwrap_or_default()),
         hash: xxh3_64(batch.bytes()),

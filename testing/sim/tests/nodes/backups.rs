@@ -123,7 +123,8 @@ fn restored_transaction(commits: bool, defect: Option<Defect>) -> VisibleParts {
 
         let broker = cluster.broker(1);
         let process = cluster.test.clone();
-        let committing = Some(open_transaction(&broker).await).filter(|_| commits);
+        let transaction = open_transaction(&broker).await;
+        let committing = commits.then_some(transaction);
         let link = Link {
             broker,
             process: process.clone(),

@@ -153,7 +153,7 @@ impl ApplyQueue {
     pub(super) fn trust_disk(&self) {
         let less = |slow_rounds: u32| Some(slow_rounds.saturating_sub(1));
         // `less` returns a value in every case, so the update cannot fail.
-        let _before = self.slow_rounds.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let _before = self.slow_rounds.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
     /// Runs `sync`, which syncs segments. The disk is suspected to be slow meanwhile.

@@ -131,8 +131,8 @@ proptest! {
             (0..3).all(|node| cluster.texts(node).last().is_some_and(|text| text == "the end"))
         });
         for (token, (index, data)) in &cluster.acked {
-            for node in 0..3 {
-                let held = cluster.machines[node].applied.get(index).map(|(_, data)| data);
+            for (node, machine) in cluster.machines.iter().enumerate() {
+                let held = machine.applied.get(index).map(|(_, data)| data);
                 prop_assert_eq!(held, Some(data), "{:?} at node {}", token, node);
             }
         }

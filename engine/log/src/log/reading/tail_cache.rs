@@ -67,7 +67,7 @@ impl TailBudget {
     /// Whether the log is followed. If so, counts `bytes`.
     fn spend(&self, bytes: usize) -> bool {
         let rest = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok()
     }
 }
 

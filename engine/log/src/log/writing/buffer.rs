@@ -67,7 +67,7 @@ impl Frames {
     fn new(counts: &Arc<BufferCounts>, active: &ActiveSegment, next: &PlannedFrame) -> Option<Self> {
         let allowed = counts.allowed.load(Ordering::Relaxed);
         let one_more = |used| (used < allowed).then_some(used + 1);
-        counts.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+        counts.used.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
         let bytes = Vec::with_capacity(WRITE_BUFFER_BYTES);
         let counts = Arc::clone(counts);
         let base = active.segment.base;

@@ -430,7 +430,7 @@ impl Log<'_> {
                 return None;
             }
 
-            let place = Action::Place { from: other.path.clone(), len: taken.len, offsets: at..taken.end };
+            let place = Action::Place { from: other.path, len: taken.len, offsets: at..taken.end };
             let seal = taken.seal.map(|bytes| Action::Seal { at: taken.len, bytes });
             let path = self.files.dir.join(segment::file_name(at));
             let step = |action| Step { path: path.clone(), log: self.files.log, action };

@@ -1,6 +1,6 @@
 //! Users and permissions, and the forms that change them. A page never contains a password.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::access::{Acl, Effect, Operation};
 
 use crate::console::contents;
@@ -33,7 +33,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         .live("rules", rule_table(visit, &rules)))
 }
 
-fn user_table(visit: &Visit, users: &[String]) -> Markup {
+fn user_table(visit: &Visit, users: &[String]) -> Html {
     let pager = Pager::new(visit, "users", users.len(), ROWS);
     let rows = html! {
         @for user in pager.of(users) {
@@ -52,7 +52,7 @@ fn user_table(visit: &Visit, users: &[String]) -> Markup {
     }
 }
 
-fn rule_table(visit: &Visit, rules: &[Acl]) -> Markup {
+fn rule_table(visit: &Visit, rules: &[Acl]) -> Html {
     let pager = Pager::new(visit, "rules", rules.len(), ROWS);
     let rows = html! {
         @for rule in pager.of(rules) {
@@ -83,7 +83,7 @@ fn rule_table(visit: &Visit, rules: &[Acl]) -> Markup {
     }
 }
 
-fn form_page(visit: &Visit, title: &str, fields: &Markup, button: Button<'_>) -> Result<Page, Problem> {
+fn form_page(visit: &Visit, title: &str, fields: &Html, button: Button<'_>) -> Result<Page, Problem> {
     visit.caller.acting()?;
     Ok(widgets::form_page(visit, &[("Users and permissions", link("access", &[]))], title, fields, button))
 }
@@ -146,7 +146,7 @@ pub(super) async fn remove_user(visit: &Visit) -> Result<Outcome, Problem> {
 }
 
 /// A box for each operation, and whether it is ticked.
-fn boxes(legend: &str, operations: impl Iterator<Item = (Operation, bool)>) -> Markup {
+fn boxes(legend: &str, operations: impl Iterator<Item = (Operation, bool)>) -> Html {
     html! {
         fieldset {
             legend { (legend) }

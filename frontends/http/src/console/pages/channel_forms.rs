@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_broker::Setting;
 use tidelog_broker::{ChannelAppend, NewRecord};
 use tidelog_broker::{with_unit, without_unit};
@@ -30,7 +30,7 @@ async fn channel(visit: &Visit) -> Result<ChannelDetail, Problem> {
 }
 
 /// A page with a form about one channel.
-fn form_page(visit: &Visit, info: &ChannelInfo, title: &str, fields: &Markup, button: Button<'_>) -> Page {
+fn form_page(visit: &Visit, info: &ChannelInfo, title: &str, fields: &Html, button: Button<'_>) -> Page {
     let fields = html! {
         (hidden("name", &info.name))
         (hidden("generation", visit.fields.typed("generation").unwrap_or(&info.generation.to_string())))
@@ -91,7 +91,7 @@ pub(super) async fn create(visit: &Visit) -> Result<Outcome, Problem> {
 
 /// Each value comes with what it was. So the form changes only what the operator has edited, and does not undo
 /// the change of somebody else.
-fn edited(visit: &Visit, field: Field<'_>) -> Markup {
+fn edited(visit: &Visit, field: Field<'_>) -> Html {
     let was = format!("was.{}", field.name);
     html! { (field.text(visit)) (hidden(&was, visit.fields.typed(&was).unwrap_or(field.value))) }
 }

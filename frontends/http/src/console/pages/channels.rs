@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_broker::Setting;
 use tidelog_broker::with_unit;
 use tidelog_messages::protocol::{
@@ -43,7 +43,7 @@ fn worst(info: &ChannelInfo, health: Option<&Health>) -> Option<(Tone, String)> 
     Some((Tone::of_group(worst), word))
 }
 
-fn state(info: &ChannelInfo, health: Option<&Health>) -> Markup {
+fn state(info: &ChannelInfo, health: Option<&Health>) -> Html {
     worst(info, health).map_or_else(unknown, |(tone, word)| tone.state(&word))
 }
 
@@ -148,7 +148,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         .live("settings", html! { (section("Settings", "")) (settings_table(settings.as_deref())) }))
 }
 
-fn starts_table(partitions: &[PartitionInfo], starts: &[LogStarts]) -> Markup {
+fn starts_table(partitions: &[PartitionInfo], starts: &[LogStarts]) -> Html {
     let held = |held: Option<&HeldStart>| {
         held.map_or("-".to_owned(), |held| format!("{} ({held})", text::count(held.offset.get())))
     };
@@ -176,7 +176,7 @@ fn partitions(
     pager: &Pager<'_>,
     health: Option<&Health>,
     compared: &Result<Comparison, Problem>,
-) -> Markup {
+) -> Html {
     let results =
         compared.iter().filter(|all| all.generation == info.generation).flat_map(|all| &all.partitions);
     let rows = html! {
@@ -198,7 +198,7 @@ fn partition_row(
     info: &PartitionInfo,
     health: Option<&Health>,
     compared: Option<&ComparedPartition>,
-) -> Markup {
+) -> Html {
     let number = info.log.partition.to_string();
     let group = health.and_then(|health| health.group(info.group));
     let end = |node| compared?.replicas.iter().find(|replica| replica.node == node)?.end;
@@ -227,7 +227,7 @@ fn partition_row(
     }
 }
 
-fn settings_table(settings: Option<&[SettingInfo]>) -> Markup {
+fn settings_table(settings: Option<&[SettingInfo]>) -> Html {
     let mut settings: Vec<&SettingInfo> = settings.into_iter().flatten().collect();
     settings.sort_by_key(|setting| !setting.is_set);
     let rows = html! {
@@ -245,7 +245,7 @@ fn settings_table(settings: Option<&[SettingInfo]>) -> Markup {
 }
 
 /// The value of a setting with its unit.
-pub(super) fn setting_value(name: &str, value: &str) -> Markup {
+pub(super) fn setting_value(name: &str, value: &str) -> Html {
     html! { code { (prose(&with_unit(name, value))) } }
 }
 

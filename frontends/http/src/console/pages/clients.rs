@@ -1,6 +1,6 @@
 //! The list of connections, and the readers of a channel.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::{ChannelReaders, ClientConnection, ConnectionFilter, Reader, ReaderKind};
 use tidelog_wire::lengths::wide;
 
@@ -32,7 +32,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         .live("list", list))
 }
 
-fn connections(pager: &Pager<'_>, listed: &[ClientConnection], total: u64, blank: &str) -> Markup {
+fn connections(pager: &Pager<'_>, listed: &[ClientConnection], total: u64, blank: &str) -> Html {
     let chosen =
         |text: &str| html! { @if text.is_empty() { span.faint { "-" } } @else { (contents::name(text)) } };
     let rows = html! {
@@ -64,7 +64,7 @@ async fn find_readers(visit: &Visit) -> Result<ChannelReaders, Problem> {
 }
 
 /// One sentence about the readers of the page's channel.
-pub(super) async fn summary(visit: &Visit) -> Markup {
+pub(super) async fn summary(visit: &Visit) -> Html {
     let found = find_readers(visit).await;
     let summary =
         found.map_or_else(|problem| format!("unknown. {}", problem.message), |found| found.summary());
@@ -72,7 +72,7 @@ pub(super) async fn summary(visit: &Visit) -> Markup {
 }
 
 /// The sections about the readers of the page's channel.
-pub(super) async fn readers(visit: &Visit) -> [Markup; 2] {
+pub(super) async fn readers(visit: &Visit) -> [Html; 2] {
     let heading = section(
         "Readers",
         "The consumer groups, share groups and cursors of this channel. The lag is the number of records that a reader has not read or finished.",
@@ -112,7 +112,7 @@ pub(super) async fn readers(visit: &Visit) -> [Markup; 2] {
     [named, connected]
 }
 
-fn reader_row(Reader { kind, name, members, lag }: &Reader) -> Markup {
+fn reader_row(Reader { kind, name, members, lag }: &Reader) -> Html {
     let page = match kind {
         ReaderKind::ConsumerGroup => Some("group"),
         ReaderKind::ShareGroup => Some("share-group"),

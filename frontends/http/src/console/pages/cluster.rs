@@ -1,6 +1,6 @@
 //! The overview below the verdict, the events, and the acknowledgement of a loss.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::{
     EVENTS_PER_ANSWER_MAX, Event, EventKind, EventPage, EventsRequest, Health, LinkReport, NodeHealth,
     NodeLoad, NodeState, Presence,
@@ -59,7 +59,7 @@ pub(super) async fn newest_events(visit: &Visit, count: u32) -> Result<EventPage
     within(PART_SECONDS_MAX, operations::events(&visit.caller, request)).await
 }
 
-fn nodes(health: &Health) -> Markup {
+fn nodes(health: &Health) -> Html {
     use Column::{Number, Text};
     let columns = [
         Text("Node"),
@@ -81,7 +81,7 @@ fn nodes(health: &Health) -> Markup {
 }
 
 /// One row for each sender, and one column for each receiver.
-fn links(health: &Health) -> Markup {
+fn links(health: &Health) -> Html {
     let cell = |from: &NodeHealth, to: NodeId| {
         let mut links = from.report.iter().flat_map(|report| &report.links);
         let link = links.find(|link| link.node == to);
@@ -108,7 +108,7 @@ fn links(health: &Health) -> Markup {
     html! { (section("Links", "Round trip and lost packets")) (widgets::table("Links", &columns, &rows, "")) }
 }
 
-fn load(loads: &[NodeLoad]) -> Markup {
+fn load(loads: &[NodeLoad]) -> Html {
     use Column::{Number, Text};
     let columns = [
         Text("Node"),
@@ -140,7 +140,7 @@ fn load(loads: &[NodeLoad]) -> Markup {
     html! { (section("Load", "")) (widgets::table("Load", &columns, &rows, "This node knows no members yet.")) }
 }
 
-fn node_row(NodeHealth { info, membership, presence, report }: &NodeHealth, health: &Health) -> Markup {
+fn node_row(NodeHealth { info, membership, presence, report }: &NodeHealth, health: &Health) -> Html {
     let (tone, since) = match *presence {
         Presence::Up => (Tone::Good, report.as_ref().map(|report| report.started)),
         Presence::CutOff | Presence::Silent => (Tone::Warn, None),

@@ -1,6 +1,6 @@
 //! The dead letters on the page of a share group, and the forms that retry or discard them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::{DeadLetterAction, DeadLetterInfo};
 use tidelog_wire::ids::{Generation, Offset, Partition};
 
@@ -30,7 +30,7 @@ fn link_to(
 }
 
 /// The section on the page of a share group. The address may name its first record.
-pub(super) async fn list(visit: &Visit, queues: &[NamedQueue]) -> Markup {
+pub(super) async fn list(visit: &Visit, queues: &[NamedQueue]) -> Html {
     let group = visit.fields.text("name");
     let read = async {
         let partition = visit.fields.optional("partition")?;
@@ -55,7 +55,7 @@ pub(super) async fn list(visit: &Visit, queues: &[NamedQueue]) -> Markup {
     }
 }
 
-fn letters(visit: &Visit, DeadLetterPage { letters, next, complete }: &DeadLetterPage) -> Markup {
+fn letters(visit: &Visit, DeadLetterPage { letters, next, complete }: &DeadLetterPage) -> Html {
     let group = visit.fields.text("name");
     let rows = html! { @for (record, info) in letters { (row(group, record, info)) } };
     let columns = [
@@ -81,7 +81,7 @@ fn letters(visit: &Visit, DeadLetterPage { letters, next, complete }: &DeadLette
     }
 }
 
-fn row(group: &str, record: &QueuedRecord, info: &DeadLetterInfo) -> Markup {
+fn row(group: &str, record: &QueuedRecord, info: &DeadLetterInfo) -> Html {
     let partition = record.partition.to_string();
     let offset = record.offset.to_string();
     let records = link("records", &[("name", &record.channel), ("partition", &partition), ("from", &offset)]);

@@ -2,7 +2,7 @@
 //!
 //! The preview of a reset carries its offsets in the form. So the operator gets exactly what the page showed.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_operations::reset_offsets::{Kind, Reset};
 use tidelog_wire::ids::Partition;
 use tidelog_wire::lengths::wide;
@@ -23,7 +23,7 @@ fn page(name: &str, title: &str) -> Page {
     Page::new(format!("{title}: {name}")).fixed(heading(&above, title, &html! {}))
 }
 
-fn busy(members: usize) -> Markup {
+fn busy(members: usize) -> Html {
     let members = text::counted(wide(members), "member");
     Tone::Warn.notice(&format!(
         "The consumer group has {members}. Stop all its consumers first, then load this page again."
@@ -70,7 +70,7 @@ fn moved(step: &ResetStep) -> (u64, u64) {
     (new.saturating_sub(old), old.saturating_sub(new))
 }
 
-fn preview(visit: &Visit, ResetPreview { members, partitions }: &ResetPreview) -> Markup {
+fn preview(visit: &Visit, ResetPreview { members, partitions }: &ResetPreview) -> Html {
     let rows = html! {
         @for step in partitions.iter().take(PREVIEW_ROWS) {
             tr {

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::{ConsumerGroupInfo, GroupLag, GroupLags};
 use tidelog_wire::lengths::{narrow, wide};
 
@@ -87,7 +87,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         .live("partitions", partitions(visit, &group)))
 }
 
-fn members(visit: &Visit, info: &ConsumerGroupInfo) -> Markup {
+fn members(visit: &Visit, info: &ConsumerGroupInfo) -> Html {
     let pager = Pager::new(visit, "members", info.members.len(), ROWS);
     let assigned = |place| {
         info.partitions.iter().filter(|one| one.member.map(|at| narrow(at.into())) == Some(place)).count()
@@ -111,7 +111,7 @@ fn members(visit: &Visit, info: &ConsumerGroupInfo) -> Markup {
     }
 }
 
-fn partitions(visit: &Visit, GroupDetail { info, lag, channels }: &GroupDetail) -> Markup {
+fn partitions(visit: &Visit, GroupDetail { info, lag, channels }: &GroupDetail) -> Html {
     let lags = lag.iter().flat_map(|detail| &detail.partitions);
     let lags: BTreeMap<_, _> = lags.map(|lag| ((lag.channel.as_str(), lag.partition), lag)).collect();
     let named =

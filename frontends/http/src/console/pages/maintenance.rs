@@ -2,7 +2,7 @@
 //!
 //! These pages use the reports of the nodes. They name each node without one, because its part is unknown.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::{
     ArchiveReport, EventKind, EventPage, GroupState, Health, NodeReport, Transfer,
 };
@@ -25,7 +25,7 @@ fn reports(health: &Health) -> impl Iterator<Item = &NodeReport> {
     health.nodes.iter().filter_map(|node| node.report.as_ref())
 }
 
-fn silent_nodes(health: &Health) -> Markup {
+fn silent_nodes(health: &Health) -> Html {
     let silent: Vec<_> =
         health.nodes.iter().filter(|node| node.report.is_none()).map(|node| node.info.node).collect();
     let message = format!(
@@ -35,7 +35,7 @@ fn silent_nodes(health: &Health) -> Markup {
     html! { @if !silent.is_empty() { (Tone::Warn.notice(&message)) } }
 }
 
-fn history(title: &str, events: Result<EventPage, Problem>, kinds: &[EventKind]) -> Markup {
+fn history(title: &str, events: Result<EventPage, Problem>, kinds: &[EventKind]) -> Html {
     html! {
         header {
             h2 { (title) }
@@ -66,7 +66,7 @@ impl Names {
         operations::channel_names(&*visit.caller.viewing()?).map(Self)
     }
 
-    fn log(&self, log: LogId) -> Markup {
+    fn log(&self, log: LogId) -> Html {
         match self.0.get(&log.generation) {
             Some(name) => {
                 html! { a href=(link("channel", &[("name", name)])) { (name) } ", partition " (log.partition) }
@@ -94,7 +94,7 @@ fn group_name(group: GroupId) -> String {
     if group == GroupId::META { "meta group".to_owned() } else { format!("raft group {group}") }
 }
 
-fn transfers(visit: &Visit, health: &Health, names: &Names) -> Markup {
+fn transfers(visit: &Visit, health: &Health, names: &Names) -> Html {
     let all: Vec<(NodeId, &Transfer)> = reports(health)
         .flat_map(|report| report.transfers.iter().map(|transfer| (report.node, transfer)))
         .collect();
@@ -121,7 +121,7 @@ fn transfers(visit: &Visit, health: &Health, names: &Names) -> Markup {
     }
 }
 
-fn behind(visit: &Visit, health: &Health) -> Markup {
+fn behind(visit: &Visit, health: &Health) -> Html {
     let all: Vec<_> = health.groups.iter().filter(|group| group.state != GroupState::Replicated).collect();
     let pager = Pager::new(visit, "groups", all.len(), ROWS);
     let rows = html! {
@@ -144,7 +144,7 @@ fn behind(visit: &Visit, health: &Health) -> Markup {
     }
 }
 
-fn damaged(visit: &Visit, health: &Health, names: &Names) -> Markup {
+fn damaged(visit: &Visit, health: &Health, names: &Names) -> Html {
     let all: Vec<_> =
         reports(health).flat_map(|report| report.damaged.iter().map(|log| (report.node, log))).collect();
     let pager = Pager::new(visit, "damaged", all.len(), ROWS);
@@ -189,7 +189,7 @@ pub(super) async fn backups(visit: &Visit) -> Result<Page, Problem> {
         .live("events", history("History", events, &[EventKind::Backup, EventKind::Drill])))
 }
 
-fn archive(health: &Health) -> Markup {
+fn archive(health: &Health) -> Html {
     let rows = html! {
         @for (node, report) in reports(health).filter_map(|report| Some((report.node, report.archive.as_ref()?))) {
             @let ArchiveReport { url, lag_seconds, lag_seconds_max, failing, drill, .. } = report;
@@ -230,7 +230,7 @@ fn archive(health: &Health) -> Markup {
     }
 }
 
-fn stored_backups(visit: &Visit, Backups { url, backups, omitted }: &Backups) -> Markup {
+fn stored_backups(visit: &Visit, Backups { url, backups, omitted }: &Backups) -> Html {
     let pager = Pager::new(visit, "page", backups.len(), ROWS);
     let rows = html! {
         @for backup in pager.of(backups) {

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::{CopyState, MirrorConcernKind, MirrorLag, MirrorState, MirrorStatus};
 use tidelog_wire::lengths::wide;
 
@@ -43,7 +43,7 @@ const fn columns(name: &'static str, parts: &'static str) -> [Column<'static>; 6
 }
 
 /// The values for the last three [`columns`].
-fn lags(lag: MirrorLag) -> [Markup; 3] {
+fn lags(lag: MirrorLag) -> [Html; 3] {
     if lag.state == CopyState::Promoted {
         return ["-"; 3].map(|dash| html! { (dash) });
     }
@@ -54,7 +54,7 @@ fn lags(lag: MirrorLag) -> [Markup; 3] {
     ]
 }
 
-fn copy_state(state: CopyState) -> Markup {
+fn copy_state(state: CopyState) -> Html {
     let tone = match state {
         CopyState::Promoted | CopyState::Following => Tone::Good,
         CopyState::Promoting | CopyState::CatchingUp | CopyState::Paused => Tone::Neutral,
@@ -65,7 +65,7 @@ fn copy_state(state: CopyState) -> Markup {
 }
 
 /// A mirror with a finding never looks good.
-fn mirror_state(mirror: &MirrorStatus) -> Markup {
+fn mirror_state(mirror: &MirrorStatus) -> Html {
     let has = |kind| mirror.concerns.iter().any(|concern| concern.kind == kind);
     if has(MirrorConcernKind::SourceWritten) {
         Tone::Bad.state("source written")
@@ -107,7 +107,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         .live("source", source(&mirror)))
 }
 
-fn facts(mirror: &MirrorStatus) -> Markup {
+fn facts(mirror: &MirrorStatus) -> Html {
     let ago = |time| known(time, |time| format!("{} ago", text::between(time, mirror.time)));
     let mut facts = vec![("State", mirror_state(mirror))];
     if mirror.state != MirrorState::Promoted {
@@ -125,7 +125,7 @@ fn facts(mirror: &MirrorStatus) -> Markup {
     widgets::facts(&facts)
 }
 
-fn channels(visit: &Visit, mirror: &MirrorStatus) -> Markup {
+fn channels(visit: &Visit, mirror: &MirrorStatus) -> Html {
     let mut all = Vec::from_iter(&mirror.channels);
     all.sort_by_key(|channel| Reverse(channel.lag.state));
     let pager = Pager::new(visit, "page", all.len(), ROWS);
@@ -149,7 +149,7 @@ fn channels(visit: &Visit, mirror: &MirrorStatus) -> Markup {
     }
 }
 
-fn source(MirrorStatus { spec, cluster_id, .. }: &MirrorStatus) -> Markup {
+fn source(MirrorStatus { spec, cluster_id, .. }: &MirrorStatus) -> Html {
     let row = html! {
         tr {
             td.name { (contents::name(cluster_id)) }
@@ -164,7 +164,7 @@ fn source(MirrorStatus { spec, cluster_id, .. }: &MirrorStatus) -> Markup {
 }
 
 /// Tells on the page of a channel why it takes no records.
-pub(super) async fn channel_notice(visit: &Visit, channel: &str) -> Markup {
+pub(super) async fn channel_notice(visit: &Visit, channel: &str) -> Html {
     let all = operations::unwritable_channels(&visit.caller).await.unwrap_or_default();
     let Some((_, mirror)) = all.iter().find(|(name, _)| name == channel) else { return html! {} };
     html! {

@@ -1,6 +1,6 @@
 //! Quotas, and the forms that change them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::quotas::{Direction, Entity, Rates};
 
 use crate::console::visit::{Outcome, Page, Visit, link};
@@ -20,7 +20,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         .live("quotas", quota_table(visit, &quotas)))
 }
 
-fn quota_table(visit: &Visit, quotas: &[(Entity, Rates)]) -> Markup {
+fn quota_table(visit: &Visit, quotas: &[(Entity, Rates)]) -> Html {
     let pager = Pager::new(visit, "quotas", quotas.len(), ROWS);
     let rows = html! {
         @for (entity, rates) in pager.of(quotas) {
@@ -59,16 +59,16 @@ fn chosen(visit: &Visit) -> Entity {
     entity(visit, ["user", "client_id"])
 }
 
-fn hidden_entity(visit: &Visit) -> Markup {
+fn hidden_entity(visit: &Visit) -> Html {
     html! { @for name in ["user", "client_id"] { (hidden(name, visit.fields.text(name))) } }
 }
 
-fn form_page(visit: &Visit, title: &str, fields: &Markup, button: Button<'_>) -> Result<Page, Problem> {
+fn form_page(visit: &Visit, title: &str, fields: &Html, button: Button<'_>) -> Result<Page, Problem> {
     visit.caller.acting()?;
     Ok(widgets::form_page(visit, &[("Quotas", link("quotas", &[]))], title, fields, button))
 }
 
-fn rate_fields(visit: &Visit, rates: Rates) -> Markup {
+fn rate_fields(visit: &Visit, rates: Rates) -> Html {
     let field = |direction: Direction, label: &str| {
         let value = rates.of(direction).map(|rate| rate.to_string()).unwrap_or_default();
         Field::new(direction.key(), label, "Bytes per second, on each node.").value(&value).number(visit)

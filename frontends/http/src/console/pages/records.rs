@@ -4,7 +4,7 @@
 //! script follows these links. A tail that cannot keep up skips offsets, and says how many.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::{
     Decoded, Excerpt, FoundRecord, RecordFilter, Search, SearchPage, SearchPosition, SearchStart,
     UnavailablePartitions,
@@ -160,7 +160,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
 }
 
 /// The form that chooses partition, range, conditions and format.
-fn choices(visit: &Visit, is_tail: bool) -> Markup {
+fn choices(visit: &Visit, is_tail: bool) -> Html {
     let field = |name, label| Field::new(name, label, "").value(visit.fields.text(name));
     html! {
         form.filters action=(link("records", &[])) role="search" {
@@ -182,7 +182,7 @@ fn choices(visit: &Visit, is_tail: bool) -> Markup {
 }
 
 /// Says how far the search is, and links to its next page.
-fn paging(visit: &Visit, search: &Search, page: &SearchPage) -> Markup {
+fn paging(visit: &Visit, search: &Search, page: &SearchPage) -> Html {
     let SearchPosition { examined, unread, .. } = &page.position;
     let filter = &search.filter;
     // An age would mean another time on the next page.
@@ -232,7 +232,7 @@ fn paging(visit: &Visit, search: &Search, page: &SearchPage) -> Markup {
 }
 
 /// A key or a value: as JSON if its schema decodes it, and otherwise as it is stored.
-fn part(raw: Option<&Excerpt>, decoded: Option<&Decoded>, format: Format, bytes_max: usize) -> Markup {
+fn part(raw: Option<&Excerpt>, decoded: Option<&Decoded>, format: Format, bytes_max: usize) -> Html {
     let note = |text: &str| html! { div.faint { (prose(text)) } };
     match decoded {
         Some(Decoded::Json { schema, json }) => {
@@ -246,7 +246,7 @@ fn part(raw: Option<&Excerpt>, decoded: Option<&Decoded>, format: Format, bytes_
     }
 }
 
-fn row(visit: &Visit, generation: Generation, found: &FoundRecord, detail: Detail) -> Markup {
+fn row(visit: &Visit, generation: Generation, found: &FoundRecord, detail: Detail) -> Html {
     let FoundRecord { partition, record, key, value } = found;
     let format = match visit.fields.text("format") {
         "json" => Format::Json,
@@ -334,7 +334,7 @@ pub(in crate::console) struct Tail<'a> {
 /// What a tail has found.
 pub(in crate::console) struct Step {
     /// New rows, the newest first, and the cursor behind them. `None` if the cursor has not moved.
-    pub(in crate::console) news: Option<(Markup, String)>,
+    pub(in crate::console) news: Option<(Html, String)>,
     pub(in crate::console) problem: Option<Problem>,
 }
 

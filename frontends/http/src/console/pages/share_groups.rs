@@ -1,6 +1,6 @@
 //! The share groups in the list of groups, and one of them with its work queues, members and settings.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::{
     ConsumerMemberInfo, QueueUsage, SettingInfo, StuckCause, SubscriptionUsage,
 };
@@ -22,13 +22,13 @@ fn columns<'a>(first: &[Column<'a>], last: &[Column<'a>]) -> Vec<Column<'a>> {
     [first, &["Ready", "Locked", "Waiting", "Delayed", "Dead", "Oldest"].map(Number), last].concat()
 }
 
-fn counts<const N: usize>(counts: Option<[u64; N]>) -> Markup {
+fn counts<const N: usize>(counts: Option<[u64; N]>) -> Html {
     let cells = counts.map_or([None; N], |counts| counts.map(Some));
     html! { @for count in cells { td.number { (known(count, text::count)) } } }
 }
 
 /// The cells from "Ready" to "State".
-fn sums(SubscriptionUsage { totals, stuck, .. }: &SubscriptionUsage) -> Markup {
+fn sums(SubscriptionUsage { totals, stuck, .. }: &SubscriptionUsage) -> Html {
     let records = totals.as_ref().map(|all| [all.ready, all.locked, all.waiting, all.delayed, all.dead]);
     let is_empty = records == Some([0; 5]);
     html! {
@@ -57,12 +57,12 @@ const fn cause_name(cause: StuckCause) -> &'static str {
     }
 }
 
-fn channel_link(channel: &str) -> Markup {
+fn channel_link(channel: &str) -> Html {
     html! { a href=(link("channel", &[("name", channel)])) { (channel) } }
 }
 
 /// The section of the list of groups. The stuck subscriptions come first.
-pub(super) fn list(visit: &Visit, QueueUsage { mut subscriptions, complete }: QueueUsage) -> Markup {
+pub(super) fn list(visit: &Visit, QueueUsage { mut subscriptions, complete }: QueueUsage) -> Html {
     let matches = widgets::matcher(visit);
     subscriptions.retain(|one| matches(&one.group));
     subscriptions.sort_by_key(|one| one.stuck.is_empty());
@@ -99,7 +99,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         .live("settings", settings(group.settings.as_deref())))
 }
 
-fn channels(visit: &Visit, all: &[SubscriptionUsage]) -> Markup {
+fn channels(visit: &Visit, all: &[SubscriptionUsage]) -> Html {
     let pager = Pager::new(visit, "channels", all.len(), ROWS);
     let rows = html! {
         @for one in pager.of(all) {
@@ -142,7 +142,7 @@ fn troubles(
     }))
 }
 
-fn queues(visit: &Visit, all: &[NamedQueue]) -> Markup {
+fn queues(visit: &Visit, all: &[NamedQueue]) -> Html {
     let pager = Pager::new(visit, "page", all.len(), ROWS);
     let now = text::now();
     let rows = html! {
@@ -173,7 +173,7 @@ fn queues(visit: &Visit, all: &[NamedQueue]) -> Markup {
     }
 }
 
-fn members(visit: &Visit, all: &[ConsumerMemberInfo]) -> Markup {
+fn members(visit: &Visit, all: &[ConsumerMemberInfo]) -> Html {
     let pager = Pager::new(visit, "members", all.len(), ROWS);
     let rows = html! {
         @for ConsumerMemberInfo { id, client, host, .. } in pager.of(all) {
@@ -190,7 +190,7 @@ fn members(visit: &Visit, all: &[ConsumerMemberInfo]) -> Markup {
     }
 }
 
-fn settings(all: Option<&[SettingInfo]>) -> Markup {
+fn settings(all: Option<&[SettingInfo]>) -> Html {
     let mut all: Vec<&SettingInfo> = all.into_iter().flatten().collect();
     all.sort_by_key(|setting| !setting.is_set);
     let rows = html! {

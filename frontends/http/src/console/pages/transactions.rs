@@ -1,6 +1,6 @@
 //! The partitions that open transactions hold back, and one transactional id.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tidelog_messages::protocol::{OpenRecords, Owner, TransactionInfo};
 
 use crate::console::visit::{Page, Visit, link};
@@ -39,7 +39,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
         .live("list", list))
 }
 
-fn row(channel: &str, open: &OpenRecords) -> Markup {
+fn row(channel: &str, open: &OpenRecords) -> Html {
     let partition = open.log.partition.to_string();
     let stable = open.last_stable_offset.get();
     let from = stable.to_string();
