@@ -27,18 +27,25 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests kill processes, and somebody must reap them.
       options: --init
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # The Python of `actions/setup-python` needs a newer C library than this container has.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+          environment-name: tools
+          create-args: python=3.14
       # Keeps the compiled dependencies of each stage until Cargo.lock or the compiler changes.
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.stage }}
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: cargo xtask verify --install "$STAGE"
+        shell: micromamba-shell {0}
         env:
           STAGE: ${{ matrix.stage }}

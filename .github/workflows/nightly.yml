@@ -24,7 +24,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
@@ -42,7 +42,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Checks mount file systems and make network namespaces.
       options: --init --privileged
     steps:
@@ -51,11 +51,29 @@ jobs:
           persist-credentials: false
           # The check `upgrade` builds the last release.
           fetch-depth: 0
-      # Installs actionlint, SeaweedFS and Kubernetes for the checks that need them.
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: stCarolas/setup-maven@v5
+        with:
+          maven-version: 3.10.3
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      # Installs Python, and later actionlint, SeaweedFS and Kubernetes for the checks that need them.
+      # Only `links` gets GCC 16, because the other checks build against the libraries of Debian.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+          environment-name: tools
+          create-args: python=3.14 ${{ matrix.name == 'links' && 'gcc=16' || '' }}
       - run: cargo xtask verify --install --seed "$GITHUB_RUN_NUMBER" "$CHECK"
+        shell: micromamba-shell {0}
         env:
           CHECK: ${{ matrix.name }}
 
@@ -63,7 +81,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:

@@ -36,7 +36,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The check boots systemd and runs the image.
       options: --init --privileged
     steps:
@@ -45,11 +45,14 @@ jobs:
           persist-credentials: false
       - run: cargo xtask release-tag "$GITHUB_REF_NAME"
         if: github.event_name == 'push'
-      # Installs Compose.
+      # Installs Python, and later Compose.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+          environment-name: tools
+          create-args: python=3.14
       - run: cargo xtask verify --install features packages
+        shell: micromamba-shell {0}
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.architecture }}
@@ -66,7 +69,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Buildah mounts file systems.
       options: --init --privileged
     steps:
@@ -77,9 +80,16 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           path: target/downloads
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+          environment-name: tools
+          create-args: python=3.14
       # Compiles and installs all that the next step needs, without the token.
       - run: cargo xtask publish --install --dry-run
+        shell: micromamba-shell {0}
       - run: cargo xtask publish "$GITHUB_REF_NAME"
+        shell: micromamba-shell {0}
         if: github.event_name == 'push'
         env:
           GH_TOKEN: ${{ github.token }}

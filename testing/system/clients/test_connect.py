@@ -17,8 +17,6 @@ from system.harness.kafka import compare
 from system.harness.network import free_ports, get
 from system.harness.processes import until, write_properties
 
-# The newest release whose file connectors Maven Central has. They do not run in a worker of 4.4.0.
-VERSION = "4.3.1"
 CONVERTER = "org.apache.kafka.connect.storage.StringConverter"
 LINES_AT_ONCE = 500
 
@@ -40,7 +38,7 @@ class Worker:
             "plugin.discovery": "service_load",
             **{f"{name}.storage.topic": f"connect-{name}" for name in ["config", "offset", "status"]},
         }
-        jars = install.kafka_jars(VERSION, "connect-runtime", "connect-file")
+        jars = install.kafka_jars(install.KAFKA, "connect-runtime", "connect-file")
         line = [*install.JAVA, "-cp", jars, "org.apache.kafka.connect.cli.ConnectDistributed"]
         self.process = cluster.spawn("worker", *line, write_properties(cluster.folder / "worker.properties", settings))
 

@@ -15,8 +15,8 @@ from system.harness.cluster import PARTITIONS
 from system.harness.kafka import compare, send
 from system.harness.processes import until
 
-# It needs an older confluent-kafka than the tests.
-PACKAGES = ["quixstreams==3.28.1", "confluent-kafka==2.12.2"]
+# It needs an older confluent-kafka than the tests. That has no wheel for Python 3.15, so `.python-version` has 3.14.
+PACKAGES = ["quixstreams==3.28.2", "confluent-kafka==2.15.1"]
 KEYS = [f"key-{number % 20}" for number in range(100)]
 
 

@@ -3,7 +3,7 @@
 | client | comes from | version |
 |---|---|---|
 | confluent-kafka, kafka-python, aiokafka | PyPI, before the tests start | `pyproject.toml` |
-| kafkajs, @platformatic/kafka, and their Node.js | npm | `drivers/node/package-lock.json` |
+| kafkajs, @platformatic/kafka | npm | `drivers/node/package-lock.json` |
 | Apache Kafka: Java client, Connect, brokers | Maven Central | `KAFKA` |
 | franz-go, sarama, kafka-go | Go's module proxy | `go.mod` and `old-sarama.mod` in `drivers/go` |
 | rskafka, krafka | crates.io | `Cargo.lock` in `drivers/rskafka` and `drivers/krafka` |
@@ -16,7 +16,6 @@ import contextlib
 import fcntl
 import functools
 import os
-import re
 import shutil
 import sys
 
@@ -29,12 +28,12 @@ DRIVERS = ROOT / "testing/system/drivers"
 # The newest release of Apache Kafka, and the last one of the series before it.
 KAFKA = "4.4.0"
 OLD_KAFKA = "3.9.2"
-# The drivers read and write JSON with it.
-JACKSON = "com.fasterxml.jackson.core:jackson-databind:2.21.7"
+# The drivers read and write JSON with it. The Java client needs it for tokens too, and cannot use Jackson 3.
+JACKSON = "com.fasterxml.jackson.core:jackson-databind:2.23.0"
 # The Java client needs it for tokens, but does not declare that.
-JOSE4J = "org.bitbucket.b_c:jose4j:0.9.6"
-# The oldest Go that builds the drivers.
-GO = (1, 26)
+JOSE4J = "org.bitbucket.b_c:jose4j:0.9.7"
+# Kafka declares an older API, which would not find this logger.
+SLF4J = ["org.slf4j:slf4j-api:2.0.20", "org.slf4j:slf4j-simple:2.0.20"]
 # A driver runs for seconds, so the virtual machine has to start quickly.
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
@@ -67,7 +66,7 @@ def contents(folder, pattern):
 
 def pip(name, *packages):
     line = [sys.executable, "-m", "pip", "install", *packages]
-    return installed(name, " ".join(packages), lambda folder: run(*line, "--target", folder))
+    return installed(name, " ".join([sys.version, *packages]), lambda folder: run(*line, "--target", folder))
 
 
 def conda(name, *packages):
@@ -96,7 +95,7 @@ def maven(name, *artifacts):
 def kafka_jars(version, *artifacts):
     """Returns a class path with these `artifacts` of Apache Kafka. They log to standard error."""
     wanted = [f"org.apache.kafka:{artifact}:{version}" for artifact in artifacts]
-    return maven("-".join([*artifacts, version]), *wanted, "org.slf4j:slf4j-simple:1.7.36")
+    return maven("-".join([*artifacts, version]), *wanted, *SLF4J)
 
 
 def npm(source):
@@ -119,31 +118,22 @@ def python(file, *arguments):
 
 
 def node(file):
-    folder = npm(DRIVERS / "node")
-    return [folder / "node_modules/.bin/node", folder / file]
+    return ["node", npm(DRIVERS / "node") / file]
 
 
 def java(main, *options):
     """The program `main` that uses the Java client, with more options for the virtual machine."""
     jars = f"{kafka_jars(KAFKA, 'kafka-clients')}:{maven('jackson', JACKSON)}:{maven('jose4j', JOSE4J)}"
-    line = ["javac", "-cp", jars, "-proc:none", *DRIVERS.glob("*.java")]
+    line = ["javac", "--release", "25", "-cp", jars, "-proc:none", *DRIVERS.glob("*.java")]
     classes = installed("classes", KAFKA + contents(DRIVERS, "*.java"), lambda folder: run(*line, "-d", folder))
     return [*JAVA, *options, "-cp", f"{classes}:{jars}", main]
-
-
-def go_compiler():
-    """That of the machine, if it is new enough. Otherwise one from conda-forge."""
-    found = shutil.which("go") and re.search(r"go(\d+)\.(\d+)", run("go", "version"))
-    if found and tuple(map(int, found.groups())) >= GO:
-        return "go"
-    return conda("go-compiler", "go-nocgo={}.{}".format(*GO)) / "go"
 
 
 def go_program(name, source, module="go"):
     """Builds the folder `source`, with the versions in its file `module`.mod. Returns the program."""
 
     def install(folder):
-        line = [go_compiler(), "build", f"-modfile={module}.mod", "-buildvcs=false", "-o", folder / name]
+        line = ["go", "build", f"-modfile={module}.mod", "-buildvcs=false", "-o", folder / name]
         run(*line, cwd=source, env=os.environ | {"CGO_ENABLED": "0"})
 
     return installed(f"{module}-{name}", contents(source, "*"), install) / name

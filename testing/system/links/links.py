@@ -25,7 +25,7 @@ QUEUE_MS = 20
 class Links:
     def __init__(self, sandbox, network):
         program, self.lock = sandbox.folder / "relay", threading.Lock()
-        run("cc", "-O2", "-Wall", "-o", program, Path(__file__).with_name("relay.c"))
+        run("cc", "-std=c23", "-O2", "-Wall", "-o", program, Path(__file__).with_name("relay.c"))
         self.relay = sandbox.spawn("relay", program, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         # A relay that waits for a processor would add delays of its own. Containers may forbid this.
         with contextlib.suppress(PermissionError):

@@ -46,18 +46,18 @@ static Link links[HOSTS][HOSTS];
 /* The devices, and then the standard input. */
 static struct pollfd sources[HOSTS + 1];
 
-static void fail(const char *what) {
+[[noreturn]] static void fail(const char *what) {
     perror(what);
     exit(1);
 }
 
-static double now_ms(void) {
+static double now_ms() {
     struct timespec time;
     clock_gettime(CLOCK_MONOTONIC, &time);
     return time.tv_sec * 1e3 + time.tv_nsec / 1e6;
 }
 
-static int happens(double percent) { return drand48() * 100 < percent; }
+static bool happens(double percent) { return drand48() * 100 < percent; }
 
 static void send_over(Link *link, Packet *packet) {
     double now = now_ms();
@@ -82,7 +82,7 @@ static void receive_from(int from) {
         packet.size = read(sources[from].fd, packet.bytes, MTU);
         if (packet.size < IP_HEADER_BYTES) return;
         unsigned to = packet.bytes[IP_HEADER_BYTES - 1] - 1;
-        int is_ipv4 = packet.bytes[0] >> 4 == 4;
+        bool is_ipv4 = packet.bytes[0] >> 4 == 4;
         if (is_ipv4 && to < HOSTS && links[from][to].mbit > 0) send_over(&links[from][to], &packet);
     }
 }
@@ -117,7 +117,7 @@ static void obey(const char *line) {
     fflush(stdout);
 }
 
-int main(void) {
+int main() {
     for (int host = 0; host < HOSTS; host++) {
         struct ifreq request = {.ifr_flags = IFF_TUN | IFF_NO_PI};
         snprintf(request.ifr_name, IFNAMSIZ, "tun%d", host);
@@ -125,7 +125,7 @@ int main(void) {
         if (ioctl(sources[host].fd, TUNSETIFF, &request)) fail("/dev/net/tun");
     }
     sources[HOSTS] = (struct pollfd){STDIN_FILENO, POLLIN, 0};
-    setbuf(stdin, NULL);
+    setbuf(stdin, nullptr);
     for (;;) {
         double now = now_ms(), next = now + 500;
         for (int from = 0; from < HOSTS; from++) {
@@ -134,7 +134,7 @@ int main(void) {
                 if (due < next) next = due;
             }
         }
-        ppoll(sources, HOSTS + 1, &(struct timespec){0, (next - now) * 1e6}, NULL);
+        ppoll(sources, HOSTS + 1, &(struct timespec){0, (next - now) * 1e6}, nullptr);
         for (int host = 0; host < HOSTS; host++) {
             if (sources[host].revents & POLLERR) fail("a device is gone");
             if (sources[host].revents) receive_from(host);

@@ -37,7 +37,7 @@ class Site(Cluster):
 
     def start_provider(self):
         """Each start has a new signing key, and withdraws the former one."""
-        line = [install.node("")[0], self.script, self.provider_port, f"{self.console}/console/oidc"]
+        line = ["node", self.script, self.provider_port, f"{self.console}/console/oidc"]
         self.provider = self.spawn("provider", *line, env=os.environ | {"TOKEN_SECONDS": str(self.TOKEN_SECONDS)})
         until("the provider", lambda: self.provider.check() or get(f"{self.issuer}/jwks", may_fail=True))
 

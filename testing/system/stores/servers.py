@@ -67,7 +67,7 @@ class Azurite(Server):
 
     def start(self):
         programs = install.npm(pathlib.Path(__file__).parent / "azurite") / "node_modules/.bin"
-        line = [programs / "node", programs / "azurite-blob", "--disableTelemetry", "--inMemoryPersistence"]
+        line = ["node", programs / "azurite-blob", "--disableTelemetry", "--inMemoryPersistence"]
         tls = ["--cert", "server.pem", "--key", "server.key"] if self.has_tls else []
         variables = os.environ | {"AZURITE_ACCOUNTS": f"{ACCOUNT}:{self.secret}"}
         return self.sandbox.spawn("server", *line, "--blobHost", HOST, "--blobPort", self.port, *tls, env=variables)

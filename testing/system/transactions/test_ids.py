@@ -71,7 +71,7 @@ class Client:
                 self.nodes[node].send(*request)
                 answer = self.nodes[node].receive()
                 [error] = struct.unpack_from(">h", answer, error_at)
-            except (ConnectionError, struct.error):
+            except ConnectionError, struct.error:
                 # A node closes connections that are idle, and all after a pause of the machine.
                 self.nodes[node], error = Connection(self.servers[node]), NETWORK_EXCEPTION
             if error == 0:

@@ -2,17 +2,20 @@
 //!
 //! A check fails before it builds anything if one is missing. `cargo xtask verify --install` installs the missing ones.
 //! A package counts as present if its probe succeeds, so other systems can provide the same files in their own way.
+//!
+//! The toolchains of Debian 12 are too old. So `--install` leaves them out, and a check names the version that it needs.
 
 use std::collections::BTreeSet;
 
 use crate::programs::{Failure, Program, Result, Workspace};
 
-/// A package of Debian 12.
+/// A package of Debian 12, or a toolchain that the user installs.
 #[derive(Clone, Copy)]
 pub(crate) struct Package {
     name: &'static str,
     /// A shell command that succeeds if the package is present.
     probe: &'static str,
+    is_toolchain: bool,
 }
 
 pub(crate) const BUILDAH: Package = package("buildah", "command -v buildah");
@@ -20,21 +23,28 @@ pub(crate) const CHROMIUM: Package = package("chromium", "command -v chromium ||
 pub(crate) const DPKG: Package = package("dpkg-dev", "command -v dpkg-shlibdeps");
 pub(crate) const FAKETIME: Package = package("faketime", "command -v faketime");
 pub(crate) const IP: Package = package("iproute2", "command -v ip");
-pub(crate) const JDK: Package = package("openjdk-17-jdk-headless", "command -v javac");
 pub(crate) const CURL: Package = package("curl", "command -v curl");
 pub(crate) const JQ: Package = package("jq", "command -v jq");
 pub(crate) const KCAT: Package = package("kcat", "command -v kcat");
-pub(crate) const MAVEN: Package = package("maven", "command -v mvn");
 pub(crate) const NATS: Package = package("nats-server", "command -v nats-server");
 pub(crate) const NFT: Package = package("nftables", "command -v nft");
-pub(crate) const NPM: Package = package("npm", "command -v npm");
 pub(crate) const OPENSSL: Package = package("openssl", "command -v openssl");
 pub(crate) const PERF: Package = package("linux-perf", "command -v perf");
 pub(crate) const PROMETHEUS: Package = package("prometheus", "command -v prometheus && command -v promtool");
-pub(crate) const PYTHON: Package = package("python3-venv", "python3 -c 'import ensurepip'");
 pub(crate) const REGISTRY: Package = package("docker-registry", "command -v docker-registry");
 pub(crate) const SSH: Package = package("openssh-client", "command -v ssh && command -v ssh-keygen");
 pub(crate) const VALGRIND: Package = package("valgrind", "command -v valgrind && command -v vgdb");
+
+pub(crate) const GCC: Package = toolchain("GCC 16", "test $(cc -dumpversion | cut -d. -f1) -ge 16");
+pub(crate) const GO: Package =
+    toolchain("Go 1.27", "go list -f {{context.ReleaseTags}} runtime | grep -w go1.27");
+pub(crate) const JDK: Package = toolchain("JDK 25", "javac --release 25 --version");
+pub(crate) const MAVEN: Package =
+    toolchain("Maven 3.10", "mvn --version | grep -E 'Maven (3[.][1-9][0-9]|[4-9])'");
+pub(crate) const NODE: Package =
+    toolchain("Node.js 26", "command -v npm && test $(node --version | tr -d v | cut -d. -f1) -ge 26");
+pub(crate) const PYTHON: Package =
+    toolchain("Python 3.14", "python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 14))'");
 
 /// What the build of librdkafka and its tests needs.
 pub(crate) const LIBRDKAFKA_BUILD: &[Package] = &[
@@ -70,12 +80,21 @@ pub(crate) const ARM64: &[Package] = &[
 pub(crate) const PUBLISHERS: &[Package] = &[PYTHON, BUILDAH, package("gh", "command -v gh")];
 
 const fn package(name: &'static str, probe: &'static str) -> Package {
-    Package { name, probe }
+    Package { name, probe, is_toolchain: false }
+}
+
+const fn toolchain(name: &'static str, probe: &'static str) -> Package {
+    Package { name, probe, is_toolchain: true }
 }
 
 /// Fails unless all `packages` are present.
 pub(crate) fn require(workspace: &Workspace, packages: &[Package]) -> Result<()> {
-    let packages = missing(workspace, packages);
+    let toolchains = missing(workspace, packages.iter().filter(|package| package.is_toolchain));
+    if !toolchains.is_empty() {
+        return Err(Failure::Toolchains { names: Vec::from_iter(toolchains).join(", ") });
+    }
+
+    let packages = missing(workspace, packages.iter().filter(|package| !package.is_toolchain));
     if packages.is_empty() {
         Ok(())
     } else {
@@ -83,12 +102,12 @@ pub(crate) fn require(workspace: &Workspace, packages: &[Package]) -> Result<()>
     }
 }
 
-/// Installs those of `packages` that are missing. Needs root if there are any.
+/// Installs those of `packages` that are missing, except toolchains. Needs root if there are any.
 pub(crate) fn install<'a>(
     workspace: &Workspace,
     packages: impl IntoIterator<Item = &'a Package>,
 ) -> Result<()> {
-    let packages = missing(workspace, packages);
+    let packages = missing(workspace, packages.into_iter().filter(|package| !package.is_toolchain));
     if packages.is_empty() {
         return Ok(());
     }
@@ -124,5 +143,14 @@ mod tests {
         assert!(require(&workspace, &[present]).is_ok());
         let failure = require(&workspace, &[present, absent]);
         assert!(matches!(failure, Err(Failure::Missing { packages }) if packages == "absent"));
+    }
+
+    #[test]
+    fn an_old_toolchain_is_named_and_never_installed() {
+        let workspace = Workspace { root: ".".into(), target: "target".into() };
+        let old = toolchain("Old 2", "false");
+        assert!(install(&workspace, &[old]).is_ok());
+        let failure = require(&workspace, &[toolchain("New 1", "true"), old]);
+        assert!(matches!(failure, Err(Failure::Toolchains { names }) if names == "Old 2"));
     }
 }

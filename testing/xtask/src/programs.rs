@@ -38,6 +38,8 @@ pub(crate) enum Failure {
     Tests { failed: usize },
     /// The system lacks these packages. Nothing was started.
     Missing { packages: String },
+    /// These toolchains are missing or too old. Nothing was started.
+    Toolchains { names: String },
     /// A file of the repository could not be read.
     Read { path: PathBuf, source: io::Error },
     /// A file or folder could not be written.
@@ -79,6 +81,9 @@ impl fmt::Display for Failure {
                     out,
                     "these packages of Debian are missing: {packages}; as root, `--install` installs them"
                 )
+            }
+            Self::Toolchains { names } => {
+                write!(out, "these toolchains are missing or too old: {names}; install them on the PATH")
             }
             Self::Read { path, source } => write!(out, "cannot read {}: {source}", path.display()),
             Self::Write { path, source } => write!(out, "cannot write {}: {source}", path.display()),

@@ -186,7 +186,7 @@ fn lock(path: &Path) -> Result<File> {
     locked.map_err(|source| Failure::Write { path: path.to_owned(), source })
 }
 
-/// The packages of a dependency group. The pip of Debian 12 cannot read these groups itself.
+/// The packages of a dependency group. Unlike `pip --group`, this accepts a task without a group.
 fn pinned(group: &str) -> impl Iterator<Item = &'static str> + use<> {
     let list = PROJECT_TEXT.split_once(&format!("\n{group} = [")).and_then(|(_, rest)| rest.split_once(']'));
     list.map_or("", |(list, _)| list).split('"').skip(1).step_by(2)
