@@ -120,6 +120,8 @@ impl Cloud {
 
         let builder = builder
             .with_bucket_name(bucket)
+            // A batch goes to another API of Google, which not every server has, and whose errors read differently.
+            .with_disable_bulk_delete(true)
             .with_config(GoogleConfigKey::Client(ClientConfigKey::Timeout), REQUEST_LIMIT)
             .with_retry(no_retries());
         Self::new(url, folder, || Ok(Arc::new(builder.build()?)))

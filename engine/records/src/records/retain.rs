@@ -128,4 +128,26 @@ mod tests {
         ];
         assert_eq!(hashes, expected);
     }
+
+    /// Regression: lz4_flex 1.0.1 compresses the second block of a frame differently from 0.11, and `encode_all` of
+    /// zstd 0.14.6 treats bodies below 128 KiB differently from longer ones. A small batch shows neither.
+    #[test]
+    fn the_codecs_never_change_their_output_for_several_blocks() {
+        let digest = |codec| {
+            let compressed = |numbers: u64| {
+                let text: String =
+                    (0..numbers).map(|number| format!("value {}, ", number.pow(3) % 9_973)).collect();
+                compress::compress(codec, text.as_bytes()).unwrap()
+            };
+            // About 95 and 475 kB.
+            xxh3_64(&[compressed(8_000), compressed(40_000)].concat())
+        };
+        let expected = [
+            (Codec::Gzip, 1_421_654_600_195_039_002),
+            (Codec::Snappy, 3_181_075_672_464_665_651),
+            (Codec::Lz4, 17_727_399_155_885_065_889),
+            (Codec::Zstd, 848_928_257_143_794_642),
+        ];
+        assert_eq!(expected.map(|(codec, _)| (codec, digest(codec))), expected);
+    }
 }

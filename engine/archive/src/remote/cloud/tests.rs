@@ -122,6 +122,8 @@ async fn a_range_is_used_only_if_the_server_has_sent_that_range() {
     }
 }
 
+/// Regression: object_store 0.14.3 sends even one deletion for Google as a batch, unless that is disabled
+/// (`findings/object-store-google-delete.sh`).
 #[tokio::test]
 async fn removing_a_missing_object_succeeds() {
     let answers = || {

@@ -1,6 +1,5 @@
 //! Codecs whose libraries offer a reader and a writer: gzip, lz4 and zstd.
 
-#[cfg(any(feature = "gzip", feature = "lz4"))]
 use std::io::Write as _;
 use std::io::{self, Read};
 
@@ -66,7 +65,10 @@ pub(super) fn decompress_zstd(body: &Bytes, bytes_max: usize) -> Result<Bytes, R
 
 #[cfg(feature = "zstd")]
 pub(super) fn compress_zstd(body: &[u8]) -> Result<Vec<u8>, BuildError> {
-    zstd::stream::encode_all(body, ZSTD_LEVEL).map_err(not_compressed(Codec::Zstd))
+    let failed = not_compressed(Codec::Zstd);
+    // `encode_all` tells the encoder the length of a short body. That gives other bytes than compaction has written so far.
+    let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), ZSTD_LEVEL).map_err(&failed)?;
+    encoder.write_all(body).and_then(|()| encoder.finish()).map_err(failed)
 }
 
 fn read_limited(codec: Codec, decoder: impl Read, bytes_max: usize) -> Result<Bytes, RecordsError> {
