@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData as _, date_time_ymd,
+    KeyPair, KeyUsagePurpose, NameConstraints, PKCS_ECDSA_P256_SHA256, PublicKeyData as _, date_time_ymd,
 };
 use rustls::pki_types::CertificateDer;
 use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
@@ -55,7 +55,7 @@ impl Authority {
     /// # Errors
     /// [`TlsError::Generate`] if the operating system provides no random numbers.
     pub fn create(cluster: ClusterId) -> Result<Self> {
-        let key = KeyPair::generate().map_err(generate)?;
+        let key = new_key()?;
         let params = authority_params(cluster)?;
         let cert = params.self_signed(&key).map_err(generate)?.pem();
         Ok(Self { cluster, cert, issuer: Issuer::new(params, key), expires: None })
@@ -143,7 +143,7 @@ pub(crate) fn sign(
     usages: &[ExtendedKeyUsagePurpose],
     expires: Option<TimestampMs>,
 ) -> Result<PemPair> {
-    let key = KeyPair::generate().map_err(generate)?;
+    let key = new_key()?;
     let mut params = CertificateParams::new(names).map_err(generate)?;
     params.distinguished_name.push(DnType::CommonName, title);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -194,6 +194,11 @@ fn cluster_of_authority(file: &PemFile<'_>, cert: &CertificateDer<'_>) -> Result
             pattern: "ca.<cluster id>.tidelog",
         }),
     }
+}
+
+/// Makes a key on the curve P-256. The default curve of rcgen depends on its release.
+pub(crate) fn new_key() -> Result<KeyPair> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(generate)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "used as the argument of map_err")]

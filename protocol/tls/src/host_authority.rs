@@ -16,7 +16,7 @@ use tidelog_messages::access::Principal;
 use tidelog_wire::address::Host;
 use tidelog_wire::ids::TimestampMs;
 
-use crate::authority::{check_pair, generate, sign};
+use crate::authority::{check_pair, generate, new_key, sign};
 use crate::credentials::common_name;
 use crate::{PemFile, PemPair, Result, TlsError};
 
@@ -42,7 +42,7 @@ impl HostAuthority {
     /// # Errors
     /// [`TlsError::Generate`] if the operating system provides no random numbers.
     pub fn create() -> Result<Self> {
-        let key = KeyPair::generate().map_err(generate)?;
+        let key = new_key()?;
         let params = authority_params(&key);
         let cert = params.self_signed(&key).map_err(generate)?.pem();
         Ok(Self { cert, issuer: Issuer::new(params, key), expires: None })

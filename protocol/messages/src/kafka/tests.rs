@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
-use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use tidelog_testkit::sized;
 
 use super::api::ApiKey;
@@ -27,12 +27,10 @@ fn every_message_agrees_with_the_crate_kafka_protocol() {
 pub(super) fn compare<Ours, Theirs>(api: ApiKey, header_version: fn(bool) -> i16)
 where
     Ours: Field + Sample + Default + Debug + PartialEq,
-    Theirs: Encodable + Decodable + HeaderVersion + Message + Debug,
+    Theirs: Encodable + Decodable + HeaderVersion + Debug,
 {
     let unset = fields(&Ours::default());
-    // The crate lacks the versions of share groups that came with Kafka 4.2. Real clients test those.
-    let is_of_share_groups = api.name().contains("Share");
-    for version in api.versions().filter(|version| !is_of_share_groups || *version <= Theirs::VERSIONS.max) {
+    for version in api.versions() {
         let flexible = api.is_flexible(version);
         assert_eq!(header_version(flexible), Theirs::header_version(version), "{api:?} version {version}");
         for seed in 0..sized(10, 50) {
@@ -48,12 +46,7 @@ where
             let their_fields = fields(&theirs);
             for (field, count) in fields(&message) {
                 let found = their_fields.get(&field).copied().unwrap_or_default();
-                let is_newer = is_of_share_groups && their_fields.keys().all(|(name, _)| *name != field.0);
-                assert!(
-                    found >= count || unset.contains_key(&field) || is_newer,
-                    "{field:?}: {}, {theirs:?}",
-                    case()
-                );
+                assert!(found >= count || unset.contains_key(&field), "{field:?}: {}, {theirs:?}", case());
             }
 
             let mut again = BytesMut::new();

@@ -51,6 +51,7 @@ fn with_other_signature(cert: &[u8]) -> Vec<u8> {
     element(0x30, &[element(0x30, parts[0]), element(0x30, parts[1]), signature].concat())
 }
 
+/// This also shows that keys are on the curve P-256. rcgen 0.14.12 would choose P-384.
 #[test]
 fn the_holder_cannot_change_the_id_of_a_certificate_and_a_new_one_has_another() {
     let authority = Authority::create(CLUSTER).unwrap();

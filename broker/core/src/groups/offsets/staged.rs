@@ -76,7 +76,7 @@ impl ConsumerGroups<'_> {
         protocol: Protocol,
     ) -> TxnOffsetCommitResponse {
         let id = request.transactional_id.as_str();
-        let epoch = request.generation_id;
+        let epoch = request.generation_id_or_member_epoch;
         let producer = ProducerEpoch { id: ProducerId(request.producer_id), epoch: request.producer_epoch };
         let sender = Sender { member_id: request.member_id, instance_id: request.group_instance_id };
         let located = async {

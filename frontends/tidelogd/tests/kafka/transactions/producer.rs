@@ -127,7 +127,7 @@ impl Producer {
             group_id: GROUP.to_owned(),
             producer_id: self.run.0,
             producer_epoch: self.run.1,
-            generation_id,
+            generation_id_or_member_epoch: generation_id,
             member_id: member.to_owned(),
             group_instance_id: None,
             topics: vec![TxnOffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions }],
