@@ -8,7 +8,6 @@ import contextlib
 import functools
 import json
 import os
-import select
 import shutil
 import signal
 import tomllib
@@ -16,7 +15,7 @@ import tomllib
 from system.harness import install, processes
 from system.harness.kafka import Kafka
 from system.harness.network import get
-from system.harness.processes import SECONDS_MAX, Process, Sandbox, background, output_of, poll, until
+from system.harness.processes import SECONDS_MAX, Process, Sandbox, background, has_ended, output_of, poll, until
 
 NODES = 3
 # A topic that a client creates by using it has as many.
@@ -263,11 +262,9 @@ class Cluster(Sandbox):
 
     def kill(self, *nodes):
         """Ends the nodes as a crash does, and waits for that."""
-        ends = [os.pidfd_open(self.pid(node)) for node in nodes]
+        pids = [self.pid(node) for node in nodes]
         self.signal(signal.SIGKILL, *nodes)
-        for end in ends:
-            assert select.select([end], [], [], SECONDS_MAX)[0], "a killed node still runs"
-            os.close(end)
+        until("the end of the killed nodes", lambda: all(map(has_ended, pids)), pause_max=0.02)
 
 
 def configure(file, settings):

@@ -163,6 +163,15 @@ def write_properties(path, settings):
     return path
 
 
+def has_ended(pid):
+    """Whether all threads have ended, so that the process holds no file. Some builds of Python lack `os.pidfd_open`."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except FileNotFoundError, ProcessLookupError:
+        return True
+    return "State:\tZ" in status and "Threads:\t1\n" in status
+
+
 def memory(pid):
     """The bytes of the resident set, without files."""
     return int(re.search(r"RssAnon:\s*(\d+) kB", Path(f"/proc/{pid}/status").read_text())[1]) * 1_024

@@ -33,6 +33,8 @@ mod left_files;
 mod opening;
 mod purging;
 mod summary;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -41,7 +43,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{FairMutex, FairMutexGuard, Mutex, RwLock};
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::env::{DefaultFileSystem, FileSystem};
@@ -109,7 +111,9 @@ pub struct EngineLog<F: FileSystem = DefaultFileSystem> {
     /// Held from reading a group's state until the resulting batch is written, and synced if it has
     /// entries. So no two batches with entries are written at the same time. `super::torn_tail`
     /// relies on that, and on no batch being written between a summary and the sync before it.
-    turn: Mutex<()>,
+    ///
+    /// The lock is fair, because a busy writer asks for it again at once.
+    turn: FairMutex<()>,
     /// The emptied batch of the last write. It keeps its memory, so that a write needs no new pages.
     spare: Mutex<Option<LogBatch>>,
     /// Number of purges. Locked during a purge.
@@ -190,7 +194,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         let OpenEngine { engine, tail, has_bad_block } =
             open_engine(files, &storage, dir, options, mark, &policy)?;
         let dir = dir.to_path_buf();
-        let turn = Mutex::new(());
+        let turn = FairMutex::new(());
         let purges = Mutex::new(0);
         let reads = RwLock::new(());
         let slack_bytes = 3 * options.file_bytes.min(AHEAD_BYTES_MAX);
@@ -312,7 +316,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         Ok(entries)
     }
 
-    fn turn(&self) -> MutexGuard<'_, ()> {
+    fn turn(&self) -> FairMutexGuard<'_, ()> {
         self.turn.lock()
     }
 

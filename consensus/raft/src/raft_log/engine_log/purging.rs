@@ -11,7 +11,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 
-use parking_lot::MutexGuard;
+use parking_lot::FairMutexGuard;
 use protobuf::Message;
 use raft_engine::LogBatch;
 use raft_engine::env::FileSystem;
@@ -84,7 +84,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     }
 
     /// Moves all entries to new files, and frees the old ones.
-    pub(super) fn move_entries(&self, turn: MutexGuard<'_, ()>) -> Result<(), RaftLogError> {
+    pub(super) fn move_entries(&self, turn: FairMutexGuard<'_, ()>) -> Result<(), RaftLogError> {
         self.write_marker()?;
         let before = self.first_files();
         let manager = self.engine.purge_manager();
