@@ -61,7 +61,10 @@ def test_every_second_append_has_a_span_and_no_receiver_delays_it(cluster):
     receiver = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
     background(receiver.serve_forever)
     endpoint = f"http://127.0.0.1:{receiver.server_port}/v1/traces"
-    server = cluster.start_alone(kafka_listen="127.0.0.1:0", otlp_sample_ratio=0.5, otlp_endpoint=endpoint)
+    # The appends to an audit log would be sampled too.
+    server = cluster.start_alone(
+        kafka_listen="127.0.0.1:0", otlp_sample_ratio=0.5, otlp_endpoint=endpoint, audit_create="false"
+    )
     producer, begun = cluster.kafka.producer({"linger.ms": 0}), time.time_ns()
     heard = append(producer, APPENDS)
     until("a span for every second append", lambda: len(Receiver.spans) >= APPENDS // 2)

@@ -202,10 +202,16 @@ impl Driver {
         Ok(&self.partitions[&key])
     }
 
+    /// rskafka can only list all topics. As with Kafka, the list of a broker that lags may lack a new topic.
     async fn partitions_of(&self, topic: &str) -> Result<Vec<i32>, Failure> {
-        let topics = self.client.list_topics().await?;
-        let topic = topics.into_iter().find(|found| found.name == topic).ok_or("unknown topic")?;
-        Ok(topic.partitions.into_iter().collect())
+        for _ in 0..100 {
+            let topics = self.client.list_topics().await?;
+            if let Some(found) = topics.into_iter().find(|found| found.name == topic) {
+                return Ok(found.partitions.into_iter().collect());
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        Err("unknown topic".into())
     }
 }
 
