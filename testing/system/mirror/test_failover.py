@@ -52,7 +52,8 @@ def test_after_a_failover_the_old_side_saves_its_tail_and_becomes_the_standby(so
 def test_a_mirror_returns_paused_from_a_backup_and_from_an_unsafe_recovery(source, new_site):
     (source.folder / "archive").mkdir()
     archive, first = (source.folder / "archive").as_uri(), numbered("first", 5)
-    standby = new_site().begin(archive_url=archive)
+    # On a slow machine, a periodic checkpoint would have the transaction, and the recovery would leave no doubt.
+    standby = new_site().begin(archive_url=archive, checkpoint_seconds=86_400)
     source.create("orders")
     source.write("orders", first)
     source.kafka.commit("billing", [("orders", 0, 2)])
@@ -77,6 +78,7 @@ def test_a_mirror_returns_paused_from_a_backup_and_from_an_unsafe_recovery(sourc
     shutil.rmtree(standby.data(0) / "raft")
     standby.run("cluster", "recover", "--data-dir", standby.data(0), "--accept-loss", "--yes")
     is_paused(standby.boot(0))
+    assert standby.states("old") == {"orders": "unproven"}
     standby.run("mirror", "resume", "old")
     standby.run("backup", "--name", "nightly")
     restored = new_site().begin()
