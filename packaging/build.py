@@ -7,7 +7,7 @@
 3. The tar file has the same folders, the unit, and the context for the image.
 
 The results are for the architecture of this machine, and each has it in its name. OUT has only those of this run.
-The task fails if the Debian package is too large.
+The task fails if the Debian package is too large, or does not name the C library that it needs.
 """
 
 import email.utils
@@ -124,9 +124,16 @@ def debian(cargo_deb, stage, out, version, environment):
     changelog = stage / "share/doc/tidelog/changelog.Debian.gz"
     write(changelog, changes.encode())
     options = ["--package", "tidelogd", "--no-build", "--no-strip", "--locked", "--output", f"{out}/"]
-    output(cargo_deb, "deb", "--fast", *options, cwd=ROOT, env=environment | {"CARGO_TARGET_DIR": str(stage.parent)})
+    # dpkg-shlibdeps must find Debian's libgcc, and not that of a newer GCC which is installed beside it.
+    libraries = f"/lib/{platform.machine()}-linux-gnu"
+    variables = {"CARGO_TARGET_DIR": str(stage.parent), "LD_LIBRARY_PATH": libraries}
+    output(cargo_deb, "deb", "--fast", *options, cwd=ROOT, env=environment | variables)
     changelog.unlink()
+
     [package] = out.glob("*.deb")
+    # cargo-deb only warns if dpkg-shlibdeps fails. The package would then install where its programs cannot start.
+    if b"libc6 (>=" not in output("dpkg-deb", "--field", package, "Depends"):
+        sys.exit(f"{package} does not depend on a version of libc6: see the warning of dpkg-shlibdeps above")
     repack(package, stage.parent, environment)
     return package
 
