@@ -120,7 +120,7 @@ impl Cloud {
 
         let builder = builder
             .with_bucket_name(bucket)
-            // A batch goes to another API of Google, which not every server has, and whose errors read differently.
+            // Batches use Google's JSON API. Not every server has it, and its errors have another format.
             .with_disable_bulk_delete(true)
             .with_config(GoogleConfigKey::Client(ClientConfigKey::Timeout), REQUEST_LIMIT)
             .with_retry(no_retries());

@@ -129,8 +129,9 @@ mod tests {
         assert_eq!(hashes, expected);
     }
 
-    /// Regression: lz4_flex 1.0.1 compresses the second block of a frame differently from 0.11, and `encode_all` of
-    /// zstd 0.14.6 treats bodies below 128 KiB differently from longer ones. A small batch shows neither.
+    /// Regression: lz4_flex 1.0.1 writes another header than 0.11, and other blocks after the first one. The test above
+    /// has only one block, so it would accept a fix of the header alone. The digests come from lz4_flex 0.11.6 and
+    /// zstd 0.13.4.
     #[test]
     fn the_codecs_never_change_their_output_for_several_blocks() {
         let digest = |codec| {

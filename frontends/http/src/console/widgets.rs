@@ -147,7 +147,7 @@ pub(super) enum Column<'a> {
     Actions,
 }
 
-/// Maud shows the text only to its owner, so this makes a copy.
+/// `Html` has no method that borrows its text, so this makes a copy.
 fn is_empty(part: &Html) -> bool {
     part.clone().into_string().is_empty()
 }
