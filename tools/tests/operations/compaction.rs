@@ -155,3 +155,17 @@ fn an_idle_channel_is_compacted() {
     let first = ["consume", "carriers", "--max", "1", "--node", "0"];
     cluster.wait_for(&first, "the first record is gone", |first| first["offset"].as_u64() > Some(0));
 }
+
+/// Regression: the output of a node had only the id of the log, such as `log=2/0`. An operator had to look the channel up.
+#[test]
+fn the_output_of_a_node_names_the_channel_that_it_has_compacted() {
+    let cluster = Cluster::configured(1, "[checkpoint]\nseconds = 1\n[maintenance]\ninterval_ms = 500\n");
+    cluster.create("carriers", &COMPACTED);
+    cluster.send("carriers", &flights());
+    begin_segment(&cluster);
+
+    let line = eventually("the node compacts the channel", || {
+        cluster.log(0).lines().find(|line| line.contains("compacted a log")).map(str::to_owned)
+    });
+    assert!(line.contains(r#"channel="carriers""#), "{line}");
+}

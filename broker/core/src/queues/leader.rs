@@ -577,7 +577,8 @@ impl QueueLeader {
             }
             outcome => {
                 if outcome == QueueRefusal::Invalid.into() {
-                    tracing::error!(log = %key.log, group = self.share_group, "{}", QueueRefusal::Invalid);
+                    let channel = handle.channel_name(key.log);
+                    tracing::error!(log = %key.log, channel, group = self.share_group, "{}", QueueRefusal::Invalid);
                 }
                 return Err(BrokerError::of_outcome(key.log, &outcome));
             }

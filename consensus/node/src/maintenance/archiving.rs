@@ -247,7 +247,8 @@ impl Archiver {
 
         let pause = self.failures.rest(part, self.node.clock().now());
         self.node.metrics().archive_failures.inc();
-        tracing::warn!(?part, %error, ?pause, "cannot archive this part now; the others continue");
+        let step = part.describe(&self.node);
+        tracing::warn!(%error, ?pause, "cannot {step} now; the other work of the archive continues");
         Ok(None)
     }
 

@@ -131,7 +131,8 @@ impl Task for Compactor {
                         self.again_at.insert(log, now.saturating_add(rest));
                     }
                     Err(error) => {
-                        tracing::warn!(%log, %error, "cannot compact a log now; it stays as it is");
+                        let channel = self.node.channel_name(log);
+                        tracing::warn!(%log, channel, %error, "cannot compact a log now; it stays as it is");
                         self.again_at.insert(log, clock_now.saturating_add(pause));
                     }
                 }
@@ -261,7 +262,8 @@ impl Compactor {
         if runs > 0 {
             self.node.metrics().compactions.inc_by(u64::from(runs));
             let CompactionProgress { keys, tombstones, .. } = reader.compacted();
-            tracing::info!(%log, %keys, %tombstones, runs, "compacted a log");
+            let channel = self.node.channel_name(log);
+            tracing::info!(%log, channel, %keys, %tombstones, runs, "compacted a log");
             // The checkpoint has the progress. Without it, a restart would read the log again.
             group.into_iter().for_each(|group| self.node.renew_checkpoint(group));
         }
@@ -302,7 +304,8 @@ impl Compactor {
                         reader.scrub(range.start, LogConfig::SEGMENT_BYTES_MAX).is_ok()
                     });
                     let is_marked = verified.await.unwrap_or(false);
-                    tracing::warn!(%log, is_marked, "a damaged log is compacted after its repair");
+                    let channel = self.node.channel_name(log);
+                    tracing::warn!(%log, channel, is_marked, "a damaged log is compacted after its repair");
                     return Ok(false);
                 }
                 Err(

@@ -52,8 +52,7 @@ impl Removal {
     /// Reports the removed records in the log of the node and in its metrics.
     pub(super) fn report(self, node: &NodeHandle, log: LogId, place: &str) {
         let Self { from, to, setting, bytes } = self;
-        let catalogue = node.catalogue();
-        let channel = catalogue.name_of(log.generation);
+        let channel = node.channel_name(log);
         let records = to.get().saturating_sub(from.get());
         let name = setting.name();
         tracing::info!(%log, channel, setting = name, %from, %to, records, bytes, "removed old records {place}");

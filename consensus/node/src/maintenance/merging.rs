@@ -69,6 +69,7 @@ pub(super) async fn merge_damaged(
     goal: CompactionGoal,
 ) {
     let log = reader.log();
+    let channel = node.channel_name(log);
     let mut merge = Merge::new(reader);
     'segments: while let Some(at) = merge.next_segment(goal) {
         for peer in node.transport().map(|transport| transport.connected()).unwrap_or_default() {
@@ -82,10 +83,10 @@ pub(super) async fn merge_damaged(
                     continue 'segments;
                 }
                 Ok(Ok(None)) => {
-                    tracing::warn!(%log, %at, node = %peer.node, "this node cannot repair the segment");
+                    tracing::warn!(%log, channel, %at, node = %peer.node, "this node cannot repair the segment");
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(%log, %at, node = %peer.node, "cannot merge a segment yet: {error}");
+                    tracing::warn!(%log, channel, %at, node = %peer.node, "cannot merge a segment yet: {error}");
                 }
                 // The node is stopping.
                 Err(_) => return,
@@ -146,7 +147,8 @@ impl Attempt {
 
     fn report(self, node: &NodeHandle, repaired: Vec<Range<Offset>>) {
         let Self { group, log, at, from } = self;
-        tracing::info!(%log, %at, ranges = repaired.len(), node = %from, "merged a segment with that of another node");
+        let channel = node.channel_name(log);
+        tracing::info!(%log, channel, %at, ranges = repaired.len(), node = %from, "merged a segment with that of another node");
         if !repaired.is_empty() {
             node.note_repair(group, repaired.into_iter().map(|range| (log, range)).collect(), from);
             // The checkpoint still lists the damage.

@@ -118,6 +118,13 @@ impl NodeHandle {
         }
     }
 
+    /// The name of the channel of `log`, for the field `channel` of a line in the node's output. `None` if the
+    /// catalogue of this node does not know the channel.
+    #[must_use]
+    pub fn channel_name(&self, log: LogId) -> Option<String> {
+        self.catalogue().name_of(log.generation).map(str::to_owned)
+    }
+
     /// Call it before the node registers.
     pub(super) fn note_start(&self, release: &str) {
         let identity = self.identity();

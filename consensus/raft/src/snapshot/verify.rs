@@ -42,7 +42,10 @@ pub(super) enum Mismatch {
     #[error(transparent)]
     Header(#[from] HeaderFault),
     /// The header is valid, but belongs to another segment.
-    #[error("the header belongs to another segment: {0:?}")]
+    #[error(
+        "the header belongs to another segment or history: it states the offset {} of {:#} in cluster {}, with the chain {}",
+        .0.base, .0.log, .0.cluster, .0.chain_start
+    )]
     OtherSegment(Box<SegmentHeader>),
     /// Footer or index are invalid.
     #[error(transparent)]

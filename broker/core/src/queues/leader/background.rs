@@ -158,12 +158,13 @@ impl QueueLeader {
 
     pub(super) fn end_letters(&mut self, result: Result<Step, String>) {
         let log = self.task.key.log;
+        let channel = self.task.shared.own.attached().ok().and_then(|handle| handle.channel_name(log));
         let group = &self.share_group;
         let last_error = result.as_ref().err().cloned();
         if let (None, Some(reason)) =
             (std::mem::replace(&mut self.letter_error, last_error), &self.letter_error)
         {
-            tracing::warn!(%log, group, "dead letters wait: {reason}");
+            tracing::warn!(%log, channel, group, "dead letters wait: {reason}");
         }
 
         self.letters_round = None;
@@ -173,7 +174,7 @@ impl QueueLeader {
             Some(outbox) => self.state.set_outbox(outbox),
             None => {
                 let offsets: Vec<u64> = finished.iter().map(|(offset, ..)| offset.get()).collect();
-                tracing::warn!(%log, group, ?offsets, "records are given up, and their share group has no dead-letter channel");
+                tracing::warn!(%log, channel, group, ?offsets, "records are given up, and their share group has no dead-letter channel");
             }
         }
     }

@@ -127,7 +127,8 @@ impl Archiver {
                 let seconds = micros.div_ceil(1_000_000);
                 metrics.restore_s.set(u64::try_from(seconds).unwrap_or(u64::MAX));
                 metrics.drills.inc();
-                tracing::info!(%log, %base, bytes, ?took, "a restore drill has succeeded");
+                let channel = self.node.channel_name(log);
+                tracing::info!(%log, channel, %base, bytes, ?took, "a restore drill has succeeded");
 
                 let passed = Drill { time: self.node.append_time(), error: None, log: Some(log) };
                 self.node.archive_state(|state| state.passed = Some(passed));
@@ -165,7 +166,8 @@ impl Archiver {
         let end = records.end;
         let of = self.node.describe_log(log);
         self.node.metrics().drills_failed.inc();
-        tracing::error!(%log, %start, %end, %error, "a restore drill has failed: the archive cannot restore these records");
+        let channel = self.node.channel_name(log);
+        tracing::error!(%log, channel, %start, %end, %error, "a restore drill has failed: the archive cannot restore these records");
         let text = format!("a drill could not restore the offsets {start}..{end} in {of}: {error}");
         self.node.note(Topic::DrillFailed { log, records }, &text);
     }

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use tidelog_wire::ids::{GroupId, LogId};
 
+use crate::runtime::NodeHandle;
+
 /// Longest pause after a failure.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -25,6 +27,22 @@ pub(super) enum ArchiveStep {
     /// Reading the backups, and deleting the expired ones.
     Backups,
     Drill,
+}
+
+impl ArchiveStep {
+    /// Completes the sentence "cannot ...".
+    pub(super) fn describe(self, node: &NodeHandle) -> String {
+        match self {
+            Self::Upload(log) => format!("archive {}", node.describe_log(log)),
+            Self::Removal(log) => {
+                format!("remove archived records of {} from the nodes", node.describe_log(log))
+            }
+            Self::Expiry(log) => format!("remove old records of {} from the archive", node.describe_log(log)),
+            Self::Checkpoint(group) => format!("archive the checkpoint of raft group {group}"),
+            Self::Backups => "read the backups and delete the expired ones".to_owned(),
+            Self::Drill => "run a restore drill".to_owned(),
+        }
+    }
 }
 
 #[derive(Debug)]

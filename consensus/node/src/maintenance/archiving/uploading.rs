@@ -274,7 +274,8 @@ impl Uploader {
             }
             Err(loss) if loss.is_loss() => {
                 if self.archived.discard(&segment) {
-                    tracing::warn!(%log, %base, %loss, "the archive has lost a segment; copying it again");
+                    let channel = self.node.channel_name(log);
+                    tracing::warn!(%log, channel, %base, %loss, "the archive has lost a segment; copying it again");
                 }
             }
             Err(error) => return Err(error.into()),
@@ -321,7 +322,8 @@ impl Uploader {
         let Some(reader) = self.node.reader(log) else { return };
         let verified = self.blocking(async move { Ok(reader.scrub(base, LogConfig::SEGMENT_BYTES_MAX)) });
         if let Ok(Ok(VerifiedPiece { bad, .. })) = verified.await {
-            tracing::warn!(%log, %base, ?bad, "a damaged segment is archived after its repair");
+            let channel = self.node.channel_name(log);
+            tracing::warn!(%log, channel, %base, ?bad, "a damaged segment is archived after its repair");
         }
     }
 }

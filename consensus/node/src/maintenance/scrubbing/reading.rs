@@ -117,15 +117,16 @@ impl PartReader {
         refused: Option<&str>,
     ) -> bool {
         let log = reader.log();
+        let channel = self.node.channel_name(log);
         let file = reader.segment_path(base);
         let from = records.start;
         let to = records.end;
         let file = file.display();
 
         match refused {
-            None => tracing::warn!(%log, %from, %to, %file, "a scrub has found damaged records"),
+            None => tracing::warn!(%log, channel, %from, %to, %file, "a scrub has found damaged records"),
             Some(error) => {
-                tracing::warn!(%log, %from, %to, %file, error, "the disk refuses these records to a scrub");
+                tracing::warn!(%log, channel, %from, %to, %file, error, "the disk refuses these records to a scrub");
             }
         }
 
