@@ -29,7 +29,7 @@ use tidelog_tools::measure::report::Report;
 use crate::new_folder;
 use crate::options::Options;
 use build::{CONFIG_SMALL, Directory};
-use child::Opened;
+use child::OpenCost;
 
 /// Openings of each kind, without `--quick`.
 const RUNS: usize = 3;
@@ -133,7 +133,7 @@ impl Open<'_> {
         }
 
         let median_ms =
-            |all: &[Opened]| milliseconds(median(&Vec::from_iter(all.iter().map(|one| one.took))));
+            |all: &[OpenCost]| milliseconds(median(&Vec::from_iter(all.iter().map(|one| one.took))));
         let one = warm.last().cloned().unwrap_or_default();
         let each = if one.logs > 1 { one.logs } else { one.segments };
         let row = Report::of("opened", name)

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
-use tidelog_client::{ClientError, Delivered, NewRecord};
+use tidelog_client::{ClientError, NewRecord, RecordMetadata};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
 /// Identifies a record: its writer, and its number among the records of that writer.
@@ -118,10 +118,10 @@ impl Ledger {
         &mut self,
         written: RecordId,
         generation: Generation,
-        outcome: &Result<Delivered, ClientError>,
+        outcome: &Result<RecordMetadata, ClientError>,
     ) {
         match outcome {
-            Ok(Delivered { partition, offset, .. }) => {
+            Ok(RecordMetadata { partition, offset, .. }) => {
                 self.acknowledged(written, LogId { generation, partition: Partition(*partition) }, *offset);
             }
             Err(error) if error.may_have_committed() => self.unknown += 1,

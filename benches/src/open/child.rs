@@ -25,7 +25,7 @@ use crate::clock;
 const OPENED: &str = "--opened";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Opened {
+pub(crate) struct OpenCost {
     /// Time to open the engine and all logs.
     pub(crate) took: Duration,
     pub(crate) logs: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Opened {
 }
 
 /// Opens `dir` in another process.
-pub(crate) fn open_in_a_process(dir: &Directory, config: LogConfig) -> Result<Opened> {
+pub(crate) fn open_in_a_process(dir: &Directory, config: LogConfig) -> Result<OpenCost> {
     let program = std::env::current_exe().context("find this program")?;
     let mode = match dir.mode {
         Mode::Consensus => "consensus",
@@ -67,7 +67,7 @@ pub(crate) fn answer(arguments: &[String]) -> Option<Result<String>> {
     Some(opened.and_then(|opened| serde_json::to_string(&opened).context("write JSON")))
 }
 
-fn consensus(dir: &Path) -> Result<Opened> {
+fn consensus(dir: &Path) -> Result<OpenCost> {
     let before = heap_bytes();
     let (opened, took) = clock::timed(|| {
         let engine =
@@ -94,7 +94,7 @@ fn consensus(dir: &Path) -> Result<Opened> {
     Ok(told)
 }
 
-fn embedded(dir: &Path, config: LogConfig) -> Result<Opened> {
+fn embedded(dir: &Path, config: LogConfig) -> Result<OpenCost> {
     let before = heap_bytes();
     let (opened, took) = clock::timed(|| {
         let engine = embedded::Engine::open(Arc::new(OsStorage), dir, Options::new(clock::wall()))
@@ -109,9 +109,9 @@ fn embedded(dir: &Path, config: LogConfig) -> Result<Opened> {
     tell(&engine, took, before)
 }
 
-fn tell(engine: &DataDirectory, took: Duration, before: u64) -> Result<Opened> {
+fn tell(engine: &DataDirectory, took: Duration, before: u64) -> Result<OpenCost> {
     let progress = engine.open_progress();
-    Ok(Opened {
+    Ok(OpenCost {
         took,
         logs: progress.logs_done,
         segments: progress.segments,

@@ -130,7 +130,7 @@ pub use records::fetch::{FetchLimits, FetchedBatches, LogFetch, NoBudget, Respon
 pub use records::offsets::{FoundOffset, OffsetQuery};
 pub use records::pipeline::{PartitionBatch, ProduceOutcome, ProducePipeline, TransactionContext};
 pub use records::produce::AcknowledgedBatch;
-pub use records::schemas::{Decoded, Decoder, RecordPart, Schemas};
+pub use records::schemas::{DecodedPart, Decoder, RecordPart, Schemas};
 pub use records::sizes::LogSize;
 #[cfg(feature = "traces")]
 pub use records::traces::AppendTrace;

@@ -7,7 +7,7 @@
 //! Not here: which queues a caller selects, and how it reports a queue that fails.
 
 use tidelog_messages::protocol::{
-    DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, Settled, typed,
+    DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, SettleResult, typed,
 };
 use tidelog_state::queues::{DEAD_LETTERS_MAX, UNFINISHED_MAX};
 use tidelog_wire::ids::{LogId, Offset};
@@ -67,7 +67,7 @@ impl DeadLetters<'_> {
         self,
         offsets: &[Offset],
         action: DeadLetterAction,
-        settled: &mut Settled,
+        settled: &mut SettleResult,
     ) -> Result<()> {
         let most = if action == DeadLetterAction::Retry { RETRIES_MAX } else { DEAD_LETTERS_PER_REQUEST_MAX };
         for offsets in offsets.chunks(most) {
@@ -84,7 +84,7 @@ impl DeadLetters<'_> {
     ///
     /// # Errors
     /// As [`DeadLetters::settle`].
-    pub async fn settle_all(self, action: DeadLetterAction, settled: &mut Settled) -> Result<()> {
+    pub async fn settle_all(self, action: DeadLetterAction, settled: &mut SettleResult) -> Result<()> {
         let mut from = Offset::ZERO;
         for _ in 0..(DEAD_LETTERS_MAX + UNFINISHED_MAX).div_ceil(DEAD_LETTERS_PER_REQUEST_MAX) {
             let page = self.list(from, DEAD_LETTERS_PER_REQUEST_MAX, false).await?;

@@ -28,7 +28,7 @@ use crate::requests::{leader_of, unexpected};
 
 /// Where the records of one append are. They are durable on a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Appended {
+pub struct AppendedRange {
     /// Offset of the first record.
     pub base_offset: Offset,
     /// The offset behind the last record. A further conditional append expects it.
@@ -51,7 +51,7 @@ pub struct Appender {
 
 /// How a node has answered a batch.
 enum Verdict {
-    Stored(Appended),
+    Stored(AppendedRange),
     Conflict {
         expected: Offset,
         end: Offset,
@@ -97,7 +97,7 @@ impl Appender {
     pub async fn append(
         &mut self,
         records: impl IntoIterator<Item = NewRecord>,
-    ) -> Result<Appended, ClientError> {
+    ) -> Result<AppendedRange, ClientError> {
         let batch = self.batch_of(records)?;
         self.deliver(&Request::Produce { log: self.log }, &batch).await
     }
@@ -113,7 +113,7 @@ impl Appender {
         &mut self,
         end: Offset,
         records: impl IntoIterator<Item = NewRecord>,
-    ) -> Result<Appended, ClientError> {
+    ) -> Result<AppendedRange, ClientError> {
         let batch = self.batch_of(records)?;
         self.deliver(&Request::ProduceIf { log: self.log, condition: Condition::EndsAt(end) }, &batch).await
     }
@@ -144,7 +144,7 @@ impl Appender {
         Ok(builder.build(None)?)
     }
 
-    async fn deliver(&mut self, request: &Request, batch: &Batch) -> Result<Appended, ClientError> {
+    async fn deliver(&mut self, request: &Request, batch: &Batch) -> Result<AppendedRange, ClientError> {
         // A log may forget a producer after a long time, and would then store a repetition again.
         let deadline = self.client.deadline().min(Instant::now() + DELIVERY_MAX / 6);
         loop {
@@ -197,7 +197,11 @@ impl Appender {
         let (answered, is_uncertain) = self.client.try_call(&call).await;
         let error = match answered.map(|(node, frame)| (node, frame.answer)) {
             Ok((_, Ok(Answer::Produced { base_offset, last_offset, append_time, .. }))) => {
-                return Ok(Verdict::Stored(Appended { base_offset, end: last_offset.plus(1), append_time }));
+                return Ok(Verdict::Stored(AppendedRange {
+                    base_offset,
+                    end: last_offset.plus(1),
+                    append_time,
+                }));
             }
             Ok((node, _)) => return Err(unexpected(node, request)),
             Err(error) => error,

@@ -54,7 +54,7 @@ const POLL_RECORDS: usize = 1 << 18;
 pub enum Start {
     /// At the oldest record.
     Earliest,
-    /// After the newest record that the consumer can read now: at [`Fetched::end`].
+    /// After the newest record that the consumer can read now: at [`PollResult::end`].
     Latest,
     /// At this offset.
     Offset(Offset),
@@ -64,7 +64,7 @@ pub enum Start {
 
 /// Result of one poll.
 #[derive(Clone, Debug)]
-pub struct Fetched {
+pub struct PollResult {
     /// Records in order. Empty if no record arrived in time.
     pub records: Vec<Record>,
     /// First uncommitted offset, as far as the answering node knows.
@@ -90,7 +90,7 @@ pub struct Consumer {
     /// Fetched and verified batches that no poll has returned yet.
     buffered: VecDeque<(Offset, AnyBatch)>,
     /// The answer that contained them, without records.
-    info: Option<Fetched>,
+    info: Option<PollResult>,
 }
 
 type FetchResult = Result<(NodeId, AnswerFrame), ClientError>;
@@ -185,7 +185,7 @@ impl Consumer {
     ///   the received data is not valid. Nothing was skipped.
     /// - [`ClientError::ChannelChanged`], [`ClientError::UnknownChannel`]: the channel was deleted.
     /// - [`ClientError::Timeout`], [`ClientError::Unreachable`]: no node answered in time.
-    pub async fn poll(&mut self) -> Result<Fetched, ClientError> {
+    pub async fn poll(&mut self) -> Result<PollResult, ClientError> {
         loop {
             let before = self.next;
             let info = match self.info.clone().filter(|_| !self.buffered.is_empty()) {
@@ -196,13 +196,13 @@ impl Consumer {
 
             // Batches without records only move the position. The caller waits for records.
             if !records.is_empty() || self.next == before || self.next >= info.end {
-                return Ok(Fetched { records, ..info });
+                return Ok(PollResult { records, ..info });
             }
         }
     }
 
     /// Fetches, verifies and buffers the next batches.
-    async fn fetch_batches(&mut self) -> Result<Fetched, ClientError> {
+    async fn fetch_batches(&mut self) -> Result<PollResult, ClientError> {
         let was_finished = self.prefetch.as_ref().is_some_and(|prefetch| prefetch.task.is_finished());
         let mut answered = self.await_fetch().await;
         if was_finished && answered.as_ref().map_or(true, |(_, found)| found.payload.is_empty()) {
@@ -241,7 +241,7 @@ impl Consumer {
             self.prefetch = Some(self.fetch(next));
         }
 
-        let info = Fetched { records: Vec::new(), high_watermark, end, log_start, node };
+        let info = PollResult { records: Vec::new(), high_watermark, end, log_start, node };
         self.buffered = batches;
         self.info = Some(info.clone());
         Ok(info)

@@ -23,20 +23,20 @@ mod url;
 mod worker;
 
 pub use admin::{Admin, Balance, DEAD_LETTER_CHANNEL, RevokedCertificates, channel_portions};
-pub use appender::{Appended, Appender};
+pub use appender::{AppendedRange, Appender};
 pub use bytes::Bytes;
 pub use client::Client;
-pub use consumer::{Consumer, Fetched, Start};
+pub use consumer::{Consumer, PollResult, Start};
 pub use error::{ClientError, Outcome};
 pub use login::Login;
 pub use options::{ClientOptions, ConsumerOptions, ProducerOptions, StreamOptions, WorkerOptions};
-pub use producer::{Delivered, Delivery, NewRecord, PartitionSummary, Producer, ProducerSummary};
+pub use producer::{Delivery, NewRecord, PartitionSummary, Producer, ProducerSummary, RecordMetadata};
 pub use profile::{Profile, ProfileNode};
 pub use stream::{ChannelRecord, ChannelStream};
 pub use tidelog_messages::access::{Acl, UserKeys};
 pub use tidelog_messages::protocol::{
-    AcknowledgeType, DeadLetterAction, DeadLetterInfo, FailureReport, QueueInfo, Settled, ShareGroupInfo,
-    ShareGroupSummary,
+    AcknowledgeType, DeadLetterAction, DeadLetterInfo, FailureReport, QueueInfo, SettleResult,
+    ShareGroupInfo, ShareGroupSummary,
 };
 pub use tidelog_messages::protocol::{
     ArchiveInfo, BackupProgress, BackupStep, BadRange, ChannelInfo, ChannelOptions, ChannelStart,
@@ -64,7 +64,9 @@ pub use tidelog_messages::protocol::{
     Commit, MirrorCreation, MirrorPlan, MirrorProblem, MirrorRequest, MirrorSpec, MirrorStatus, OffsetSpec,
     ProtocolError, QueueUsage, TokenError, TokenLogin, UnexpectedAnswer,
 };
-pub use tidelog_messages::protocol::{Decoded, FoundRecord, RecordFilter, Search, SearchPage, SearchStart};
+pub use tidelog_messages::protocol::{
+    DecodedPart, FoundRecord, RecordFilter, Search, SearchPage, SearchStart,
+};
 pub use tidelog_messages::quotas::{Entity, QuotaChange, Rates};
 /// All types of the native protocol, also those that occur only inside of others.
 pub use tidelog_messages::{access, protocol, quotas};

@@ -38,7 +38,7 @@ mod delivery;
 mod flight;
 mod partition;
 
-pub use delivery::{Delivered, Delivery};
+pub use delivery::{Delivery, RecordMetadata};
 use delivery::{Failures, Reporter, task_ended};
 pub(crate) use flight::sequence_after;
 

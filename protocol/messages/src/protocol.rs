@@ -85,10 +85,10 @@ pub use excerpts::{BrowsedRecord, Excerpt};
 pub use failure::{ErrorCode, ErrorReply, Retry};
 pub use frame::{Frame, FrameLimits, LENGTHS_BYTES};
 pub use health::{
-    Affected, AffectedChannel, ArchiveReport, CertificateReport, DamagedLog, DiskReport, Drill, Finding,
-    FindingKind, GroupHealth, GroupState, Health, HealthRequest, Level, LimitScope, LimitUse, LinkReport,
-    LossBudget, MissedBackup, NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, StaleKeys,
-    StalledTask, Transfer,
+    AffectedChannel, AffectedPartitions, ArchiveReport, CertificateReport, DamagedLog, DiskReport, Drill,
+    Finding, FindingKind, GroupHealth, GroupState, Health, HealthRequest, Level, LimitScope, LimitUse,
+    LinkReport, LossBudget, MissedBackup, NextStep, NodeHealth, NodeReport, Presence, ReplicaReport,
+    StaleKeys, StalledTask, Transfer,
 };
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
 pub use keys::{
@@ -114,7 +114,7 @@ pub use queues::{
     AcknowledgeType, Acknowledgement, Acknowledgements, AcquiredRange, DEAD_LETTERS_PER_REQUEST_MAX,
     DeadLetterAction, DeadLetterInfo, FAILURE_MESSAGE_BYTES_MAX, FAILURE_OUTPUT_BYTES_MAX, FailureReport,
     LetterGaps, QUEUE_RECORDS_PER_REQUEST_MAX, QueueAnswer, QueueInfo, QueueRequest, QueueStart, QueueStep,
-    Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, TakeResult, TakenLog,
+    Reservation, SettleResult, ShareGroupInfo, ShareGroupSummary, TakeRequest, TakeResult, TakenLog,
     WORKER_SETTINGS,
 };
 pub use request::{
@@ -122,9 +122,9 @@ pub use request::{
     OffsetSpec, Request,
 };
 pub use search::{
-    Decoded, FOUND_RECORDS_MAX, FoundRecord, LogBounds, NextTime, RecordFilter, Remainder, Scan, ScanItem,
-    ScanResult, Search, SearchAnswer, SearchGap, SearchPage, SearchPosition, SearchRequest, SearchStart,
-    SearchTokenError, UnavailablePartitions,
+    DecodedPart, FOUND_RECORDS_MAX, FoundRecord, LogBounds, NextTime, RecordFilter, Remainder, Scan,
+    ScanItem, ScanResult, Search, SearchAnswer, SearchGap, SearchPage, SearchPosition, SearchRequest,
+    SearchStart, SearchTokenError, UnavailablePartitions,
 };
 pub use settings::{
     ClusterConfig, ConfigAnswer, ConfigRequest, NodeSettings, PassedTrial, RevertedSetting, SettingOfNodes,

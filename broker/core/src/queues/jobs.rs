@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use tidelog_messages::protocol::{Acknowledgement, DeadLetterAction, FailureReport, Settled};
+use tidelog_messages::protocol::{Acknowledgement, DeadLetterAction, FailureReport, SettleResult};
 use tidelog_state::queues::{DeadLetter, Holder};
 use tidelog_wire::ids::{LogId, Offset};
 use tokio::sync::oneshot;
@@ -32,7 +32,7 @@ pub(super) enum Job {
     /// Both in one round, and so in one entry.
     AcknowledgeAndTake(AcknowledgeJob, LockRequest, AnswerSender<AcquiredRecords>),
     /// Retries or discards dead letters.
-    Settle(SettleJob, AnswerSender<Settled>),
+    Settle(SettleJob, AnswerSender<SettleResult>),
     /// Points the queue to restored copies of its dead-letter logs. Each copy comes with the offsets that it
     /// has.
     Relink(BTreeMap<LogId, (LogId, Range<Offset>)>, AnswerSender<()>),
@@ -108,7 +108,7 @@ impl Job {
 pub(super) struct Answers {
     pub(super) taken: Vec<(Holder, Result<AcquiredRecords, BrokerError>, AnswerSender<AcquiredRecords>)>,
     pub(super) done: Vec<(Result<(), BrokerError>, AnswerSender<()>)>,
-    pub(super) settled: Vec<(Result<Settled, BrokerError>, AnswerSender<Settled>)>,
+    pub(super) settled: Vec<(Result<SettleResult, BrokerError>, AnswerSender<SettleResult>)>,
 }
 
 impl Answers {

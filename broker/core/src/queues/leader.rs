@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use tidelog_consensus::core::{ProposeError, Role};
 use tidelog_engine::seeded;
-use tidelog_messages::protocol::{AcknowledgeType, Acknowledgement, EventKind, Settled, StuckCause};
+use tidelog_messages::protocol::{AcknowledgeType, Acknowledgement, EventKind, SettleResult, StuckCause};
 use tidelog_node::runtime::NodeHandle;
 use tidelog_state::channels::Channel;
 use tidelog_state::cluster::events::quoted;
@@ -542,7 +542,7 @@ impl QueueLeader {
     fn settle(
         &mut self,
         SettleJob { offsets, action, starts, compacted }: SettleJob,
-    ) -> Result<Settled, BrokerError> {
+    ) -> Result<SettleResult, BrokerError> {
         let awaits_letters = self.state.awaits_letters(&offsets);
         if awaits_letters && self.letter_error.is_none() {
             return Err(not_ready!("a record whose dead letter is being written"));

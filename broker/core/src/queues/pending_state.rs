@@ -26,7 +26,7 @@ use std::time::Duration;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::seeded;
 use tidelog_messages::protocol::{
-    AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, Settled,
+    AcknowledgeType, Acknowledgement, DeadLetterAction, FailureReport, SettleResult,
 };
 use tidelog_state::queues::{
     DeadLetter, DueRecord, Failure, FilterHistory, Holder, Letter, NEVER, Outbox, Progress, Queue,
@@ -560,7 +560,7 @@ impl PendingState {
         compacted: &BTreeSet<Offset>,
         action: DeadLetterAction,
         is_kept: impl Fn(Letter) -> bool,
-    ) -> Option<Settled> {
+    ) -> Option<SettleResult> {
         offsets.retain(|offset| self.awaits_letter(*offset) || self.queue.dead_letters.contains_key(offset));
         let new = offsets
             .iter()
@@ -582,7 +582,7 @@ impl PendingState {
             self.set_outbox(Outbox { producer: ProducerId::ZERO, offsets: Vec::new(), ..outbox });
         }
 
-        let mut settled = Settled::default();
+        let mut settled = SettleResult::default();
         for offset in offsets {
             let stored = self.queue.dead_letters.remove(&offset);
             self.touched_letters.insert(offset);

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-pub use tidelog_messages::protocol::Decoded;
+pub use tidelog_messages::protocol::DecodedPart;
 
 use super::Records;
 
@@ -50,7 +50,7 @@ pub trait Decoder: Send {
         part: RecordPart,
         bytes: &'a [u8],
         header: Option<&'a [u8]>,
-    ) -> BoxFuture<'a, Option<Decoded>>;
+    ) -> BoxFuture<'a, Option<DecodedPart>>;
 }
 
 impl Records<'_> {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tidelog_messages::protocol::{
     AccessRequest, AcknowledgeType, Acknowledgement, Acknowledgements, DeadLetterAction, QueueInfo,
-    QueueRequest, QueueStep, Reservation, Settled, UsageAnswer, UsageRequest,
+    QueueRequest, QueueStep, Reservation, SettleResult, UsageAnswer, UsageRequest,
 };
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{LogId, TimestampMs};
@@ -133,7 +133,7 @@ impl Jobs {
         self.broker.queues().acknowledge(NAME, worker, self.log, all, None).await
     }
 
-    async fn settle(&self, offsets: &[u64], action: DeadLetterAction) -> Settled {
+    async fn settle(&self, offsets: &[u64], action: DeadLetterAction) -> SettleResult {
         let offsets = offsets.iter().copied().map(Offset).collect();
         self.broker.queues().settle(NAME, self.log, offsets, action).await.unwrap()
     }
@@ -296,7 +296,7 @@ async fn dead_records_wait_for_their_channel_and_outlast_the_log() {
     );
 
     let settled = jobs.settle(&[0, 2, 9], DeadLetterAction::Retry).await;
-    assert_eq!(settled, Settled { done: vec![Offset(2)], gone: Vec::new() });
+    assert_eq!(settled, SettleResult { done: vec![Offset(2)], gone: Vec::new() });
     assert_eq!(jobs.stored().progress.removed, 1, "the first job has neither a record nor a copy");
     assert_eq!(jobs.take(&worker(2), 10).await, [(2, 1)]);
 }

@@ -208,10 +208,10 @@ impl Decoder for OneSchema {
         _: RecordPart,
         bytes: &'a [u8],
         _: Option<&'a [u8]>,
-    ) -> BoxFuture<'a, Option<Decoded>> {
+    ) -> BoxFuture<'a, Option<DecodedPart>> {
         Box::pin(std::future::ready(Some(match bytes {
-            [0, 1] => Decoded::Json { schema: "one".to_owned(), json: "\"paid\"".to_owned() },
-            _ => Decoded::Failed(ErrorText::plain("unknown schema")),
+            [0, 1] => DecodedPart::Json { schema: "one".to_owned(), json: "\"paid\"".to_owned() },
+            _ => DecodedPart::Failed(ErrorText::plain("unknown schema")),
         })))
     }
 }
@@ -226,7 +226,7 @@ async fn text_is_found_in_decoded_records_and_undecodable_ones_count_as_unread()
     let mut search = Search { filter, ..Search::of(log.generation) };
     let page = all(&broker, search.clone()).await;
     assert_eq!((values(&page).concat(), page.position.unread), ("\0\x01".to_owned(), 2));
-    assert!(matches!(page.records[0].value, Some(Decoded::Json { .. })));
+    assert!(matches!(page.records[0].value, Some(DecodedPart::Json { .. })));
 
     search.filter.raw = true;
     let page = all(&broker, search).await;

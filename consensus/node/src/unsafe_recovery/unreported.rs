@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use tidelog_engine::directory::OpenError;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{is_gone, read_whole, replace_file};
-use tidelog_messages::protocol::Affected;
+use tidelog_messages::protocol::AffectedPartitions;
 use tidelog_state::channels::Channel;
 use tidelog_state::cluster::events::{Note, Topic};
 use tidelog_state::machine::Catalogue;
@@ -67,7 +67,7 @@ fn path(engine: &Engine) -> PathBuf {
 }
 
 /// A loss with a key that no other opening of any data directory has.
-fn loss(engine: &Engine, now: TimestampMs, affected: Affected, what: &str) -> Note {
+fn loss(engine: &Engine, now: TimestampMs, affected: AffectedPartitions, what: &str) -> Note {
     let identity = engine.identity();
     let key = format!("recovery:{}:{}:{}", identity.node, identity.incarnation, identity.boot_epoch);
     let text = format!("unsafe recovery on node {}: {what}", identity.node);
@@ -98,7 +98,7 @@ pub(super) fn exists(engine: &Engine) -> io::Result<bool> {
 
 fn of_unknown_size(engine: &Engine, now: TimestampMs, fault: &dyn Display) -> Vec<Note> {
     let what = format!("records may be lost; the file `{NAME}` with the details is damaged ({fault})");
-    vec![loss(engine, now, Affected::default(), &what)]
+    vec![loss(engine, now, AffectedPartitions::default(), &what)]
 }
 
 pub(crate) fn remove(engine: &Engine) -> io::Result<()> {
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn format_1_bytes_of_unreported_losses_never_change() {
         let golden = include_bytes!("../../testdata/format-1/losses.bin");
-        let topic = Topic::Loss { key: "recovery:0:1:2".to_owned(), affected: Affected::default() };
+        let topic = Topic::Loss { key: "recovery:0:1:2".to_owned(), affected: AffectedPartitions::default() };
         let losses = UnreportedLosses(vec![Note::new(TimestampMs(1000), topic, "lost")]);
         assert_eq!(losses.to_bytes(), golden);
         assert_eq!(UnreportedLosses::from_bytes(golden), Ok(losses));

@@ -57,14 +57,14 @@ impl NotInPlace {
      file of the raft log; further writes would be lost, so this process stops: keep that program away \
      from the directory, then restart the node"
 )]
-pub(super) struct Truncated {
+pub(super) struct Truncation {
     path: PathBuf,
     expected: u64,
     found: u64,
 }
 
-impl Truncated {
-    /// The [`Truncated`] inside an I/O error, if any.
+impl Truncation {
+    /// The [`Truncation`] inside an I/O error, if any.
     pub(super) fn within(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
     }
@@ -75,7 +75,7 @@ enum Length {
     /// The length at the last lookup. Less if the log has shortened the file since.
     AtLeast(u64),
     /// A lookup found too few bytes. Every later check fails.
-    Cut(Truncated),
+    Cut(Truncation),
 }
 
 /// An open file and its path.
@@ -139,7 +139,7 @@ impl PlacedFile {
         if let Err(error) = self.mark_as_truncated() {
             tracing::error!(%error, "cannot mark the raft log as truncated: a start may miss the loss");
         }
-        *length = Length::Cut(Truncated { path: self.path.clone(), expected, found });
+        *length = Length::Cut(Truncation { path: self.path.clone(), expected, found });
     }
 
     fn mark_as_truncated(&self) -> io::Result<()> {
@@ -257,7 +257,7 @@ mod tests {
 
         file.truncate(0).unwrap();
         placed.resizing(7, || file.truncate(7)).unwrap();
-        assert!(Truncated::within(&placed.check().unwrap_err()).is_some());
+        assert!(Truncation::within(&placed.check().unwrap_err()).is_some());
         assert!(marked_damage(storage.as_ref(), dir.path()).unwrap().is_some());
     }
 

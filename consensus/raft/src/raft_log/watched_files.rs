@@ -40,7 +40,7 @@ use tidelog_wire::lengths::{narrow, wide};
 
 use super::bad_blocks::{BadBlocks, SalvagingReader};
 use super::early_syncs::{self, EarlySyncs};
-use super::placed::{NotInPlace, PlacedFile, Truncated};
+use super::placed::{NotInPlace, PlacedFile, Truncation};
 use super::torn_tail::{
     FileNumber, Queue, SummaryMark, TAIL_BYTES_MAX, deciding_bytes, empty_batch_behind, unproven, was_synced,
 };
@@ -116,7 +116,7 @@ pub fn sync_failed(path: &Path, error: &io::Error) -> String {
     if let Some(lost) = NotInPlace::within(error) {
         return lost.to_string();
     }
-    if let Some(cut) = Truncated::within(error) {
+    if let Some(cut) = Truncation::within(error) {
         return cut.to_string();
     }
     format!(

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_messages::protocol::{
-    Decoded, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchGap, SearchPage, SearchStart,
+    DecodedPart, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchGap, SearchPage, SearchStart,
     UnavailablePartitions,
 };
 use tidelog_wire::codes::ErrorText;
@@ -210,10 +210,10 @@ struct Decoding {
 impl From<FoundRecord> for ChannelRecord {
     fn from(FoundRecord { partition, record, key, value }: FoundRecord) -> Self {
         let shown = |decoded| match decoded {
-            Decoded::Json { schema, json } => {
+            DecodedPart::Json { schema, json } => {
                 Decoding { schema: Some(schema), json: Some(json), error: None }
             }
-            Decoded::Failed(ErrorText { message, .. }) => {
+            DecodedPart::Failed(ErrorText { message, .. }) => {
                 Decoding { schema: None, json: None, error: Some(message) }
             }
         };

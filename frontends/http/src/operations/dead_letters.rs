@@ -7,7 +7,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidelog_messages::access::{Operation, ResourceKind};
-use tidelog_messages::protocol::{DeadLetterAction, DeadLetterInfo, Settled};
+use tidelog_messages::protocol::{DeadLetterAction, DeadLetterInfo, SettleResult};
 use tidelog_operations::dead_letters::DeadLetters;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::lengths::{narrow, wide};
@@ -56,7 +56,7 @@ pub(crate) struct SettledLetters {
 }
 
 impl SettledLetters {
-    fn add(&mut self, part: &Settled) {
+    fn add(&mut self, part: &SettleResult) {
         self.done += wide(part.done.len());
         self.gone += wide(part.gone.len());
     }
@@ -124,7 +124,7 @@ pub(crate) async fn settle_dead_letters(
         find_channel(&broker, &channel, Some(generation)).await?;
         let letters =
             DeadLetters { client: &client, group, channel: &channel, log: LogId { generation, partition } };
-        let mut part = Settled::default();
+        let mut part = SettleResult::default();
         letters.settle(&[offset], action, &mut part).await?;
         settled.add(&part);
         if settled.done + settled.gone == 0 {
@@ -143,7 +143,7 @@ pub(crate) async fn settle_dead_letters(
     queues.sort_by_key(|queue| queue.state.is_none());
     for queue in &queues {
         let letters = DeadLetters { client: &client, group, channel: &queue.channel, log: queue.log };
-        let mut part = Settled::default();
+        let mut part = SettleResult::default();
         let result = letters.settle_all(action, &mut part).await;
         settled.add(&part);
         failure = failure.or(result.err().map(Problem::from));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use reqwest::Client;
 use reqwest::header::ACCEPT;
-use tidelog_broker::{Broker, Decoded, Decoder, RecordPart, Schemas};
+use tidelog_broker::{Broker, DecodedPart, Decoder, RecordPart, Schemas};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_node::runtime::{Clock as _, SystemClock};
 use tidelog_schemas::{ANSWER_BYTES_MAX, Answer, Cache, Lookups, Registry};
@@ -111,15 +111,15 @@ impl Decoder for PageDecoder {
         part: RecordPart,
         bytes: &'a [u8],
         header: Option<&'a [u8]>,
-    ) -> BoxFuture<'a, Option<Decoded>> {
+    ) -> BoxFuture<'a, Option<DecodedPart>> {
         Box::pin(async move {
             let lookups = match part {
                 RecordPart::Key => &mut self.of_keys,
                 RecordPart::Value => &mut self.of_values,
             };
             Some(match self.schemas.0.decode(bytes, header, lookups).await.transpose()? {
-                Ok(tidelog_schemas::DecodedJson { schema, json }) => Decoded::Json { schema, json },
-                Err(error) => Decoded::Failed(ErrorText::of(&error)),
+                Ok(tidelog_schemas::DecodedJson { schema, json }) => DecodedPart::Json { schema, json },
+                Err(error) => DecodedPart::Failed(ErrorText::of(&error)),
             })
         })
     }

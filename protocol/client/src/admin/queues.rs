@@ -7,7 +7,7 @@
 
 use tidelog_messages::protocol::{
     DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, ErrorCode, NewChannel, QueueRequest,
-    Request, Settled, ShareGroupInfo, ShareGroupSummary, WORKER_SETTINGS, typed,
+    Request, SettleResult, ShareGroupInfo, ShareGroupSummary, WORKER_SETTINGS, typed,
 };
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
@@ -186,8 +186,8 @@ impl Admin<'_> {
         log: LogId,
         offsets: &[Offset],
         action: DeadLetterAction,
-    ) -> Result<Settled, ClientError> {
-        let mut all = Settled::default();
+    ) -> Result<SettleResult, ClientError> {
+        let mut all = SettleResult::default();
         for offsets in offsets.chunks(DEAD_LETTERS_PER_REQUEST_MAX) {
             let request = typed::settle_dead_letters(group, log, offsets.to_vec(), action);
             let part = self.client.ask(leader_of(channel, log), request).await?;

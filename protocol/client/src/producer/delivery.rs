@@ -17,7 +17,7 @@ use crate::error::ClientError;
 
 /// Position of a delivered record. The record is durable on a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Delivered {
+pub struct RecordMetadata {
     /// Partition of the record.
     pub partition: u32,
     /// Offset of the record.
@@ -33,10 +33,10 @@ pub struct Delivered {
 /// does not cancel its record, and [`Producer::flush`](crate::Producer::flush) still reports its failure.
 #[derive(Debug)]
 #[must_use = "the record is only queued: await its delivery, or drop it and check `flush`"]
-pub struct Delivery(oneshot::Receiver<Result<Delivered, ClientError>>);
+pub struct Delivery(oneshot::Receiver<Result<RecordMetadata, ClientError>>);
 
 impl Future for Delivery {
-    type Output = Result<Delivered, ClientError>;
+    type Output = Result<RecordMetadata, ClientError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.0).poll(context).map(|result| result.unwrap_or_else(|_| Err(task_ended())))
@@ -45,7 +45,7 @@ impl Future for Delivery {
 
 /// Takes the result of one record. If it is dropped without one, the outcome of the record is unknown.
 pub(super) struct Reporter {
-    delivery: Option<oneshot::Sender<Result<Delivered, ClientError>>>,
+    delivery: Option<oneshot::Sender<Result<RecordMetadata, ClientError>>>,
     failures: Arc<Failures>,
 }
 
@@ -55,11 +55,11 @@ impl Reporter {
         (Self { delivery: Some(sender), failures }, Delivery(receiver))
     }
 
-    pub(super) fn report(mut self, result: Result<Delivered, ClientError>) {
+    pub(super) fn report(mut self, result: Result<RecordMetadata, ClientError>) {
         self.send(result);
     }
 
-    fn send(&mut self, result: Result<Delivered, ClientError>) {
+    fn send(&mut self, result: Result<RecordMetadata, ClientError>) {
         let Some(delivery) = self.delivery.take() else { return };
         if let Err(error) = &result {
             self.failures.add(error);

@@ -9,7 +9,7 @@ use tidelog_wire::records::{BatchBuilder, PushOutcome};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
-use super::{Delivered, QueueItem, QueuedRecord, Reporter};
+use super::{QueueItem, QueuedRecord, RecordMetadata, Reporter};
 use crate::clock;
 use crate::error::ClientError;
 use crate::link::{AnswerReceiver, Link};
@@ -36,7 +36,7 @@ impl Waiters {
     /// Reports the position of each record to its caller.
     pub(super) fn deliver(self, partition: u32, base: Offset, append_time: TimestampMs) {
         for (number, reporter) in (0..).zip(self.reporters) {
-            reporter.report(Ok(Delivered { partition, offset: base.plus(number), append_time }));
+            reporter.report(Ok(RecordMetadata { partition, offset: base.plus(number), append_time }));
         }
         finish(self.flushes);
     }

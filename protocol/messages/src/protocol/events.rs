@@ -5,14 +5,14 @@ use serde::Serialize;
 use tidelog_wire::ids::{NodeId, TimestampMs};
 use tidelog_wire::{encode_enum, encode_struct};
 
-use super::health::{Affected, AffectedChannel};
+use super::health::{AffectedChannel, AffectedPartitions};
 use crate::enum_table::enum_table;
 
 /// Most events in one answer.
 pub const EVENTS_PER_ANSWER_MAX: u32 = 1000;
 /// Longest text of an event, in bytes.
 pub const EVENT_TEXT_BYTES_MAX: usize = 1024;
-/// Most channels that an [`Affected`] lists, and most partitions of each.
+/// Most channels that an [`AffectedPartitions`] lists, and most partitions of each.
 pub const AFFECTED_LISTED_MAX: usize = 20;
 
 // The encodings in entries and checkpoints of the meta group.
@@ -22,7 +22,7 @@ encode_enum!(EventKind {
 });
 encode_struct! {
     Event { number, time, node, kind, actor, text: text EVENT_TEXT_BYTES_MAX }
-    Affected { channel_count, partition_count, channels: list AFFECTED_LISTED_MAX }
+    AffectedPartitions { channel_count, partition_count, channels: list AFFECTED_LISTED_MAX }
     AffectedChannel { name, partition_count, partitions: list AFFECTED_LISTED_MAX }
 }
 

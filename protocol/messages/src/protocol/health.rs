@@ -262,7 +262,7 @@ pub struct Finding {
     /// The nodes that cause it, or that need attention.
     pub nodes: Vec<NodeId>,
     /// The affected partitions.
-    pub affected: Affected,
+    pub affected: AffectedPartitions,
     /// What the nodes have seen, one line each.
     pub evidence: Vec<String>,
     /// Which data is at risk, in one or two sentences.
@@ -284,7 +284,7 @@ impl Finding {
 /// The partitions that a finding is about.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct Affected {
+pub struct AffectedPartitions {
     /// Number of their channels.
     pub channel_count: u64,
     /// Their number.
@@ -306,7 +306,7 @@ pub struct AffectedChannel {
 }
 
 /// `orders (0, 2), audit (1) and 3 more channels`
-impl std::fmt::Display for Affected {
+impl std::fmt::Display for AffectedPartitions {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         use tidelog_wire::lengths::wide;
         for (place, channel) in self.channels.iter().enumerate() {

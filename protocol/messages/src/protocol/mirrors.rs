@@ -12,7 +12,7 @@ use tidelog_wire::ids::{ChannelUuid, Generation, LogId, Offset, TimestampMs};
 use tidelog_wire::{encode_enum, encode_struct};
 
 use super::consumers::Commit;
-use super::health::Affected;
+use super::health::AffectedPartitions;
 use super::mirror_jobs::{JobProgress, MirrorJob};
 use super::mirror_plans::{PlanOmission, PlanVerdict};
 use crate::access::Acl;
@@ -382,7 +382,7 @@ pub struct MirrorConcern {
     /// What is wrong.
     pub kind: MirrorConcernKind,
     /// The partitions. Empty if it is about topics that only the source has.
-    pub affected: Affected,
+    pub affected: AffectedPartitions,
     /// The first few causes.
     pub problems: Vec<MirrorProblem>,
 }

@@ -155,7 +155,7 @@ pub enum DeadLetterAction {
 
 /// The result of [`QueueRequest::Settle`]. An offset in neither list was no dead letter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Settled {
+pub struct SettleResult {
     /// These were retried or discarded.
     pub done: Vec<Offset>,
     /// Neither the log nor a letter has their records any more. They now count as removed.
@@ -259,7 +259,7 @@ pub enum QueueAnswer {
     /// To `Describe`. `None` if there is no such group.
     Described(Option<Box<ShareGroupInfo>>),
     /// To `Settle`.
-    Settled(Settled),
+    Settled(SettleResult),
     /// To [`QueueStep::Describe`].
     States(Vec<QueueInfo>),
     /// To `DeadLetters`, by offset.

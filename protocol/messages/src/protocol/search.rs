@@ -276,9 +276,9 @@ pub struct FoundRecord {
     /// Its bytes, as they are stored.
     pub record: BrowsedRecord,
     /// Its key, if that names a schema.
-    pub key: Option<Decoded>,
+    pub key: Option<DecodedPart>,
     /// Its value, if that names a schema.
-    pub value: Option<Decoded>,
+    pub value: Option<DecodedPart>,
 }
 
 impl FoundRecord {
@@ -302,14 +302,14 @@ impl FoundRecord {
     /// The bytes of its memory. Its encoding is smaller.
     #[must_use]
     pub fn size(&self) -> usize {
-        let decoded: usize = self.key.iter().chain(&self.value).map(Decoded::size).sum();
+        let decoded: usize = self.key.iter().chain(&self.value).map(DecodedPart::size).sum();
         size_of::<Self>() + size_of_val(self.record.headers.as_slice()) + self.record.bytes() + decoded
     }
 }
 
 /// A key or a value that names a schema.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Decoded {
+pub enum DecodedPart {
     /// The bytes match the schema.
     Json {
         /// The format, the type and the id, such as `Avro shop.User, schema 1`.
@@ -321,7 +321,7 @@ pub enum Decoded {
     Failed(ErrorText),
 }
 
-impl Decoded {
+impl DecodedPart {
     /// The bytes of its texts.
     #[must_use]
     pub const fn size(&self) -> usize {

@@ -12,7 +12,7 @@ use tidelog_messages::kafka::{
 };
 use tidelog_messages::protocol::{
     AccessRequest, AcknowledgeType, Acknowledgement, AcquiredRange, ChannelInfo, DeadLetterAction,
-    DeadLetterInfo, FailureReport, NewChannel, Settled, ShareGroupInfo, TakeRequest,
+    DeadLetterInfo, FailureReport, NewChannel, SettleResult, ShareGroupInfo, TakeRequest,
 };
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, ProducerEpoch, ProducerId};
@@ -342,7 +342,7 @@ pub enum Response {
     /// Some dead letters of a queue.
     DeadLetters(Vec<DeadLetterInfo>),
     /// The dead letters that were retried or discarded.
-    Settled(Settled),
+    Settled(SettleResult),
 }
 
 impl Response {

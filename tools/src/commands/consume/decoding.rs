@@ -5,7 +5,7 @@
 
 use tidelog_client::{Client, Record};
 use tidelog_messages::protocol::{
-    Decoded, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchStart,
+    DecodedPart, FOUND_RECORDS_MAX, FoundRecord, RecordFilter, Search, SearchStart,
 };
 use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::Offset;
@@ -74,7 +74,7 @@ async fn decode(client: &Client, uncommitted: bool, chunk: &mut Chunk) -> bool {
     };
 
     for offset in named {
-        let failed = || Decodings { key: None, value: Some(Decoded::Failed(message.clone())) };
+        let failed = || Decodings { key: None, value: Some(DecodedPart::Failed(message.clone())) };
         chunk.decoded.entry(offset).or_insert_with(failed);
     }
     true

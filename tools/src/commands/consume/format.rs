@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
-use tidelog_messages::protocol::Decoded;
+use tidelog_messages::protocol::DecodedPart;
 use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::Partition;
 use tidelog_wire::records::{Record, RecordHeader};
@@ -18,15 +18,15 @@ use crate::times::rfc3339;
 /// What the schemas of a record say.
 #[derive(Debug, Default)]
 pub(super) struct Decodings {
-    pub(super) key: Option<Decoded>,
-    pub(super) value: Option<Decoded>,
+    pub(super) key: Option<DecodedPart>,
+    pub(super) value: Option<DecodedPart>,
 }
 
 impl Decodings {
     /// Reports the first value of this process that cannot be decoded. A registry that is down affects all of them.
     pub(super) fn warn_once(&self) {
         static WARNED: Once = Once::new();
-        if let Some(Decoded::Failed(ErrorText { message, .. })) = &self.value {
+        if let Some(DecodedPart::Failed(ErrorText { message, .. })) = &self.value {
             WARNED.call_once(|| {
                 warn(&format!("some values are printed raw; --json has each reason. The first: {message}"));
             });
@@ -38,10 +38,10 @@ impl Decodings {
         out.pop();
         for (part, decoded) in [("key", &self.key), ("value", &self.value)] {
             match decoded {
-                Some(Decoded::Json { schema, json }) => {
+                Some(DecodedPart::Json { schema, json }) => {
                     write!(out, r#","{part}_schema":{},"{part}_decoded":{json}"#, to_json(schema))?;
                 }
-                Some(Decoded::Failed(ErrorText { message, .. })) => {
+                Some(DecodedPart::Failed(ErrorText { message, .. })) => {
                     write!(out, r#","{part}_error":{}"#, to_json(message))?;
                 }
                 None => {}
@@ -78,8 +78,8 @@ impl Format {
         out: &mut Vec<u8>,
     ) -> io::Result<()> {
         let value = match &decoded.value {
-            Some(Decoded::Json { json, .. }) => json.as_bytes(),
-            Some(Decoded::Failed(_)) | None => record.value.as_deref().unwrap_or_default(),
+            Some(DecodedPart::Json { json, .. }) => json.as_bytes(),
+            Some(DecodedPart::Failed(_)) | None => record.value.as_deref().unwrap_or_default(),
         };
         match self {
             Self::Values => out.extend_from_slice(value),

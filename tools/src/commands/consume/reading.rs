@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
-use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Fetched, Record, Start};
+use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, PollResult, Record, Start};
 use tidelog_messages::protocol::OffsetSpec;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition};
 use tokio::sync::mpsc;
@@ -354,7 +354,7 @@ pub(crate) async fn read_available(mut consumer: Consumer, chunks: &mpsc::Sender
 
 /// Polls, and repeats empty polls before the end of the partition, such as those over a quota. The result is empty at
 /// that end, or after [`EMPTY_MAX`] repetitions.
-pub(crate) async fn next_records(consumer: &mut Consumer) -> Result<Fetched> {
+pub(crate) async fn next_records(consumer: &mut Consumer) -> Result<PollResult> {
     for _ in 0..EMPTY_MAX {
         let fetched = consumer.poll().await?;
         if !fetched.records.is_empty() || consumer.position() >= fetched.end {

@@ -6,7 +6,7 @@
 
 use clap::{ArgGroup, Args};
 use serde::Serialize;
-use tidelog_client::{Client, DeadLetterAction, DeadLetterInfo, Outcome, QueueInfo, Settled};
+use tidelog_client::{Client, DeadLetterAction, DeadLetterInfo, Outcome, QueueInfo, SettleResult};
 use tidelog_messages::protocol::as_cause;
 use tidelog_operations::concurrently::each;
 use tidelog_operations::dead_letters::DeadLetters;
@@ -204,7 +204,7 @@ impl Queue {
         client: &AdminClient,
         only: Option<Offset>,
         action: DeadLetterAction,
-        settled: &mut Settled,
+        settled: &mut SettleResult,
     ) -> Result<(), OperationError> {
         let letters = self.dead_letters(client);
         let Some(offset) = only else { return letters.settle_all(action, settled).await };
@@ -300,7 +300,7 @@ async fn settle(
     let only = selection.offset.map(Offset);
     let admin = &online::admin(client);
     let settle = |queue: Queue| async move {
-        let mut settled = Settled::default();
+        let mut settled = SettleResult::default();
         let error = queue.settle(admin, only, action, &mut settled).await.err();
         Ok::<_, CliError>((queue, settled, error))
     };

@@ -55,7 +55,7 @@ fn is_harmless(finding: &Finding, has_space: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_messages::protocol::{Affected, NextStep};
+    use tidelog_messages::protocol::{AffectedPartitions, NextStep};
     use tidelog_wire::ids::TimestampMs;
 
     use super::*;
@@ -82,7 +82,7 @@ mod tests {
                 summary: String::new(),
                 since,
                 nodes: Vec::new(),
-                affected: Affected::default(),
+                affected: AffectedPartitions::default(),
                 evidence: Vec::new(),
                 risk: String::new(),
                 next: NextStep::Wait { until: String::new() },

@@ -78,7 +78,7 @@ fn title(finding: &Finding) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_messages::protocol::{Affected, AffectedChannel, FindingKind, Level, LossBudget};
+    use tidelog_messages::protocol::{AffectedChannel, AffectedPartitions, FindingKind, Level, LossBudget};
     use tidelog_wire::ids::NodeId;
 
     use super::*;
@@ -93,7 +93,7 @@ mod tests {
             summary: "2 partitions have no leader".to_owned(),
             since: Some(TimestampMs(60_500)),
             nodes: vec![NodeId(1)],
-            affected: Affected { channel_count: 1, partition_count: 2, channels: vec![orders] },
+            affected: AffectedPartitions { channel_count: 1, partition_count: 2, channels: vec![orders] },
             evidence: vec!["node 1: \u{1b}[2Jgone".to_owned()],
             risk: "None.".to_owned(),
             next: NextStep::Run { command: "tidelog up".to_owned(), effect: "starts node 1".to_owned() },

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tidelog_archive::{Archive, ArchiveId, remote};
 use tidelog_client::{
     AcknowledgeType, Client, ClientOptions, DEAD_LETTER_CHANNEL, DeadLetterAction, FailureReport, Job,
-    Profile, QueueInfo, Settled, WorkerOptions,
+    Profile, QueueInfo, SettleResult, WorkerOptions,
 };
 use tidelog_messages::protocol::{self, QueueRequest, Request};
 use tidelog_state::archived::ArchivedState;
@@ -53,7 +53,7 @@ async fn next_job(client: &Client, channel: &str, kind: AcknowledgeType) -> Job 
 }
 
 /// Retries the dead letter of `senders` at offset 0.
-async fn retry(client: &Client, channel: &str) -> Settled {
+async fn retry(client: &Client, channel: &str) -> SettleResult {
     let log = client.log(channel, 0).await.unwrap();
     client
         .admin()

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_messages::protocol::{
-    Affected, BalanceConcerns, GroupHealth, GroupState, KeyProblems, NodeHealth, NodeReport, NodeSettings,
-    OpenRecords, Presence, ReplicaReport, ReplicaRole,
+    AffectedPartitions, BalanceConcerns, GroupHealth, GroupState, KeyProblems, NodeHealth, NodeReport,
+    NodeSettings, OpenRecords, Presence, ReplicaReport, ReplicaRole,
 };
 use tidelog_node::runtime::{OtherDirectory, TimeDoubt};
 use tidelog_state::channels::{AUTO_COPIES, Channel};
@@ -253,7 +253,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Counts the logs, and names the first ones.
-    pub(super) fn affected(&self, logs: &[LogId]) -> Affected {
+    pub(super) fn affected(&self, logs: &[LogId]) -> AffectedPartitions {
         self.catalogue.affected(logs.iter().copied())
     }
 }

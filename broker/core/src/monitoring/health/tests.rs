@@ -710,7 +710,7 @@ fn the_notice_of_a_drained_node_names_unused_groups_too() {
 #[test]
 fn a_mirror_that_is_behind_or_silent_is_degraded_unless_an_operator_has_asked_for_that() {
     use tidelog_messages::protocol::{
-        Affected, CopyState, MirrorConcern, MirrorConcernKind, MirrorLag, MirrorSpec, MirrorState,
+        AffectedPartitions, CopyState, MirrorConcern, MirrorConcernKind, MirrorLag, MirrorSpec, MirrorState,
         MirrorStatus,
     };
 
@@ -724,7 +724,7 @@ fn a_mirror_that_is_behind_or_silent_is_degraded_unless_an_operator_has_asked_fo
 
     let concern = MirrorConcern {
         kind: MirrorConcernKind::Behind,
-        affected: Affected::default(),
+        affected: AffectedPartitions::default(),
         problems: Vec::new(),
     };
     let behind = |state, copies| MirrorStatus {

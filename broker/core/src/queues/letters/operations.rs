@@ -13,7 +13,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_messages::access::{Operation, ResourceKind};
 use tidelog_messages::protocol::{
     DEAD_LETTERS_PER_REQUEST_MAX, DeadLetterAction, DeadLetterInfo, EventKind, Isolation, OffsetSpec,
-    Settled, typed,
+    SettleResult, typed,
 };
 use tidelog_state::cluster::events::quoted;
 use tidelog_state::machine::Catalogue;
@@ -98,7 +98,7 @@ impl WorkQueues<'_> {
         log: LogId,
         offsets: Vec<Offset>,
         action: DeadLetterAction,
-    ) -> Result<Settled, BrokerError> {
+    ) -> Result<SettleResult, BrokerError> {
         if action == DeadLetterAction::Discard {
             self.check_group(Operation::Delete, group)?;
         }
@@ -148,7 +148,7 @@ impl WorkQueues<'_> {
         self,
         action: DeadLetterAction,
         of: &str,
-        settled: Result<&Settled, &BrokerError>,
+        settled: Result<&SettleResult, &BrokerError>,
     ) -> Result<(), BrokerError> {
         let (verb, past) =
             if action == DeadLetterAction::Retry { ("retry", "retried") } else { ("discard", "discarded") };

@@ -5,7 +5,7 @@
 //! decodes a record with its schema only if these tests leave the result open, or if the record is returned.
 
 use memchr::memmem::Finder;
-use tidelog_messages::protocol::{BrowsedRecord, Decoded, Excerpt, FoundRecord, RecordFilter};
+use tidelog_messages::protocol::{BrowsedRecord, DecodedPart, Excerpt, FoundRecord, RecordFilter};
 use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::Partition;
 use tidelog_wire::lengths::wide;
@@ -78,9 +78,9 @@ impl Matcher {
             && record.key != Some(key)
         {
             match decode(decoder, RecordPart::Key, record).await {
-                Some(Decoded::Json { json, .. }) if is_key(&json, key) => {}
-                Some(Decoded::Failed(reason)) => by_key = Match::Unknown(reason),
-                Some(Decoded::Json { .. }) | None => return Match::No,
+                Some(DecodedPart::Json { json, .. }) if is_key(&json, key) => {}
+                Some(DecodedPart::Failed(reason)) => by_key = Match::Unknown(reason),
+                Some(DecodedPart::Json { .. }) | None => return Match::No,
             }
         }
 
@@ -92,9 +92,11 @@ impl Matcher {
         let mut by_text = Match::No;
         for part in [RecordPart::Value, RecordPart::Key] {
             match decode(decoder, part, record).await {
-                Some(Decoded::Json { json, .. }) if text.find(json.as_bytes()).is_some() => return by_key,
-                Some(Decoded::Failed(reason)) => by_text = Match::Unknown(reason),
-                Some(Decoded::Json { .. }) | None => {}
+                Some(DecodedPart::Json { json, .. }) if text.find(json.as_bytes()).is_some() => {
+                    return by_key;
+                }
+                Some(DecodedPart::Failed(reason)) => by_text = Match::Unknown(reason),
+                Some(DecodedPart::Json { .. }) | None => {}
             }
         }
         by_text
@@ -110,12 +112,12 @@ impl Matcher {
         let copied = copy(record, bytes_max.min(BATCH_BYTES_CAP));
         let mut found = FoundRecord { partition, record: copied, key: None, value: None };
         let mut left = bytes_max.min(BATCH_BYTES_CAP.saturating_sub(found.size()));
-        let mut limited = |decoded: Decoded| match &decoded {
-            Decoded::Json { schema, json } if json.len() > left => {
+        let mut limited = |decoded: DecodedPart| match &decoded {
+            DecodedPart::Json { schema, json } if json.len() > left => {
                 let error = SearchError::JsonTooLarge { schema: schema.clone(), bytes: json.len(), left };
-                Decoded::Failed(ErrorText::of(&error))
+                DecodedPart::Failed(ErrorText::of(&error))
             }
-            Decoded::Json { .. } | Decoded::Failed(_) => {
+            DecodedPart::Json { .. } | DecodedPart::Failed(_) => {
                 left = left.saturating_sub(decoded.size());
                 decoded
             }
@@ -148,7 +150,7 @@ async fn decode(
     decoder: &mut Option<Box<dyn Decoder>>,
     part: RecordPart,
     record: BorrowedRecord<'_>,
-) -> Option<Decoded> {
+) -> Option<DecodedPart> {
     let decoder = decoder.as_mut()?;
     let bytes = if part == RecordPart::Key { record.key? } else { record.value? };
     let header =

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use tidelog_messages::protocol::{Decoded, RecordFilter, Search, SearchPosition, typed};
+use tidelog_messages::protocol::{DecodedPart, RecordFilter, Search, SearchPosition, typed};
 use tidelog_wire::codes::ErrorText;
 use tidelog_wire::ids::NodeId;
 
@@ -76,10 +76,10 @@ impl Decoder for NoRegistry {
         _: RecordPart,
         bytes: &'a [u8],
         header: Option<&'a [u8]>,
-    ) -> BoxFuture<'a, Option<Decoded>> {
+    ) -> BoxFuture<'a, Option<DecodedPart>> {
         let id = bytes.strip_prefix(&[0]).and_then(<[u8]>::first_chunk).map(|id| i32::from_be_bytes(*id));
         let failed = (header.is_some() || id > Some(0))
-            .then(|| Decoded::Failed(ErrorText::of(&SearchError::NoRegistry { node: self.0 })));
+            .then(|| DecodedPart::Failed(ErrorText::of(&SearchError::NoRegistry { node: self.0 })));
         Box::pin(std::future::ready(failed))
     }
 }

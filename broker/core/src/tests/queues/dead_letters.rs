@@ -110,7 +110,7 @@ async fn each_dead_letter_is_retried_or_discarded_once() {
     assert_eq!(jobs.take(&worker(2), 9).await, [(1, 1)]);
 
     jobs.acknowledge(&worker(2), 1, 1, Accept).await.unwrap();
-    assert_eq!(jobs.settle(&[0, 1], Retry).await, Settled::default());
+    assert_eq!(jobs.settle(&[0, 1], Retry).await, SettleResult::default());
     let info = jobs.until(|_| true).await;
     assert_eq!((info.discarded, info.accepted, info.dead_letters), (1, 1, 1));
 }

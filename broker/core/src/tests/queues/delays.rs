@@ -62,7 +62,7 @@ async fn a_retry_delivers_neither_a_delayed_nor_an_accepted_record() {
     jobs.append([("key", Some(later.to_string())), ("key", None)]).await.unwrap();
     assert_eq!(jobs.take(&worker(1), 2).await, [(1, 1)]);
     jobs.acknowledge(&worker(1), 1, 1, Accept).await.unwrap();
-    assert_eq!(jobs.settle(&[0, 1], DeadLetterAction::Retry).await, Settled::default());
+    assert_eq!(jobs.settle(&[0, 1], DeadLetterAction::Retry).await, SettleResult::default());
     assert!(jobs.is_empty().await);
 }
 

@@ -127,7 +127,7 @@ fn key_of(note: &Note) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_messages::protocol::{Affected, EventKind};
+    use tidelog_messages::protocol::{AffectedPartitions, EventKind};
     use tidelog_wire::ids::TimestampMs;
 
     use super::*;
@@ -136,7 +136,7 @@ mod tests {
     fn a_full_outbox_counts_what_it_drops_and_still_takes_a_change_and_a_loss() {
         let outbox = Outbox::default();
         let note = |topic| Note::new(TimestampMs(1), topic, "text");
-        let loss = note(Topic::Loss { key: "key".to_owned(), affected: Affected::default() });
+        let loss = note(Topic::Loss { key: "key".to_owned(), affected: AffectedPartitions::default() });
         for _ in 0..EVENTS_MAX + 5 {
             outbox.push(note(Topic::Event { kind: EventKind::Leader, actor: None }));
         }

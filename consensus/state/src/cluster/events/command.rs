@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use tidelog_messages::protocol::{Affected, EVENT_TEXT_BYTES_MAX, EventKind};
+use tidelog_messages::protocol::{AffectedPartitions, EVENT_TEXT_BYTES_MAX, EventKind};
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{BootEpoch, Incarnation, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::{encode_enum, encode_struct};
@@ -68,7 +68,7 @@ encode_enum! {
         /// Only an event.
         1 = Event { kind: EventKind, actor: Option<String> },
         /// Records are lost. A note with a known `key` changes nothing.
-        2 = Loss { key: String, affected: Affected },
+        2 = Loss { key: String, affected: AffectedPartitions },
         /// A restore drill could not restore these records.
         3 = DrillFailed { log: LogId, records: Range<Offset> },
         /// The archive can restore the records of the drill that failed at this time.

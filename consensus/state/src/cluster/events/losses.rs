@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use rpds::RedBlackTreeMapSync as PersistentMap;
-use tidelog_messages::protocol::{AFFECTED_LISTED_MAX, Affected, EVENT_TEXT_BYTES_MAX};
+use tidelog_messages::protocol::{AFFECTED_LISTED_MAX, AffectedPartitions, EVENT_TEXT_BYTES_MAX};
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::TimestampMs;
@@ -39,7 +39,7 @@ pub struct Loss {
     /// What is lost, in one line.
     pub text: String,
     /// The partitions, by the names that they had then.
-    pub affected: Affected,
+    pub affected: AffectedPartitions,
     /// Whether an operator has acknowledged it.
     pub acknowledged: bool,
 }
@@ -56,7 +56,13 @@ pub(crate) struct Losses {
 
 impl Losses {
     /// Adds a loss, and returns whether its key is new.
-    pub(super) fn add(&mut self, key: String, time: TimestampMs, text: &str, affected: Affected) -> bool {
+    pub(super) fn add(
+        &mut self,
+        key: String,
+        time: TimestampMs,
+        text: &str,
+        affected: AffectedPartitions,
+    ) -> bool {
         if self.keys.contains_key(&key) {
             return false;
         }
@@ -104,7 +110,7 @@ impl Losses {
 }
 
 /// The partitions of both. Those that neither lists may count twice.
-fn merged(mut all: Affected, more: &Affected) -> Affected {
+fn merged(mut all: AffectedPartitions, more: &AffectedPartitions) -> AffectedPartitions {
     all.channel_count = all.channel_count.saturating_add(more.channel_count);
     all.partition_count = all.partition_count.saturating_add(more.partition_count);
     for channel in &more.channels {

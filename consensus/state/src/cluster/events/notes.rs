@@ -10,7 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_messages::protocol::{AFFECTED_LISTED_MAX, Affected, AffectedChannel, Event, EventKind};
+use tidelog_messages::protocol::{
+    AFFECTED_LISTED_MAX, AffectedChannel, AffectedPartitions, Event, EventKind,
+};
 use tidelog_wire::ids::{LogId, NodeId};
 use tidelog_wire::lengths::wide;
 
@@ -113,7 +115,7 @@ impl Catalogue {
 
     /// The partitions of `logs` by the names of their channels. Leaves out channels whose names are forgotten.
     #[must_use]
-    pub fn affected(&self, logs: impl IntoIterator<Item = LogId>) -> Affected {
+    pub fn affected(&self, logs: impl IntoIterator<Item = LogId>) -> AffectedPartitions {
         let mut named: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
         for log in logs {
             if let Some(name) = self.name_of(log.generation) {
@@ -126,7 +128,7 @@ impl Catalogue {
             partition_count: wide(partitions.len()),
             partitions: partitions.iter().copied().take(AFFECTED_LISTED_MAX).collect(),
         };
-        Affected {
+        AffectedPartitions {
             channel_count: wide(named.len()),
             partition_count: wide(named.values().map(BTreeSet::len).sum()),
             channels: named.iter().take(AFFECTED_LISTED_MAX).map(channel).collect(),

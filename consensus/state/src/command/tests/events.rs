@@ -1,6 +1,6 @@
 //! Notes of nodes, and commands with a cause.
 
-use tidelog_messages::protocol::{Affected, AffectedChannel, EventKind};
+use tidelog_messages::protocol::{AffectedChannel, AffectedPartitions, EventKind};
 
 use super::*;
 use crate::audit::AuditCommand;
@@ -16,7 +16,7 @@ pub(super) fn cause() -> Cause {
 pub(super) fn golden() -> Vec<Golden> {
     let sender = Sender { node: NodeId(2), incarnation: Incarnation(0x1122), boot_epoch: BootEpoch(7) };
     let channel = AffectedChannel { name: "flights".to_owned(), partition_count: 2, partitions: vec![0, 7] };
-    let affected = Affected { channel_count: 1, partition_count: 2, channels: vec![channel] };
+    let affected = AffectedPartitions { channel_count: 1, partition_count: 2, channels: vec![channel] };
     let notes = [
         (Topic::Event { kind: EventKind::Leader, actor: Some("user:ann".to_owned()) }, "a"),
         (Topic::Loss { key: "key".to_owned(), affected }, "b"),

@@ -6,7 +6,7 @@
 use axum::http::StatusCode;
 use maud::{Html, html};
 use tidelog_messages::protocol::{
-    Decoded, Excerpt, FoundRecord, RecordFilter, Search, SearchPage, SearchPosition, SearchStart,
+    DecodedPart, Excerpt, FoundRecord, RecordFilter, Search, SearchPage, SearchPosition, SearchStart,
     UnavailablePartitions,
 };
 use tidelog_operations::reset_offsets::ResetPosition;
@@ -232,14 +232,14 @@ fn paging(visit: &Visit, search: &Search, page: &SearchPage) -> Html {
 }
 
 /// A key or a value: as JSON if its schema decodes it, and otherwise as it is stored.
-fn part(raw: Option<&Excerpt>, decoded: Option<&Decoded>, format: Format, bytes_max: usize) -> Html {
+fn part(raw: Option<&Excerpt>, decoded: Option<&DecodedPart>, format: Format, bytes_max: usize) -> Html {
     let note = |text: &str| html! { div.faint { (prose(text)) } };
     match decoded {
-        Some(Decoded::Json { schema, json }) => {
+        Some(DecodedPart::Json { schema, json }) => {
             let json = Excerpt { bytes: json.as_bytes().to_vec(), length: wide(json.len()) };
             html! { (excerpt(Some(&json), format, bytes_max)) (note(schema)) }
         }
-        Some(Decoded::Failed(ErrorText { message, .. })) => {
+        Some(DecodedPart::Failed(ErrorText { message, .. })) => {
             html! { (excerpt(raw, Format::Bytes, bytes_max)) (note(message)) }
         }
         None => excerpt(raw, format, bytes_max),

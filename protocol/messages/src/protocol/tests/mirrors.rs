@@ -95,7 +95,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         }],
         concerns: vec![MirrorConcern {
             kind: MirrorConcernKind::Behind,
-            affected: Affected::default(),
+            affected: AffectedPartitions::default(),
             problems: problems(),
         }],
         problems: Vec::new(),

@@ -55,7 +55,11 @@ fn health() -> Health {
         summary: "summary".to_owned(),
         since: Some(TIME),
         nodes: vec![NodeId(2)],
-        affected: Affected { channel_count: 1, partition_count: 2, channels: vec![channel.clone()] },
+        affected: AffectedPartitions {
+            channel_count: 1,
+            partition_count: 2,
+            channels: vec![channel.clone()],
+        },
         evidence: vec!["evidence".to_owned()],
         risk: "risk".to_owned(),
         next,

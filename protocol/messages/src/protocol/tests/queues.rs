@@ -128,7 +128,7 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         QueueAnswer::Taken(taken),
         QueueAnswer::Listed(vec![summary]),
         QueueAnswer::Described(Some(Box::new(info))),
-        QueueAnswer::Settled(Settled { done: vec![Offset(7)], gone: vec![Offset(8)] }),
+        QueueAnswer::Settled(SettleResult { done: vec![Offset(7)], gone: vec![Offset(8)] }),
         QueueAnswer::States(vec![queue]),
         QueueAnswer::DeadLetters(vec![dead_letter()]),
         QueueAnswer::Restored(true),

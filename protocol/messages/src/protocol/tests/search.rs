@@ -68,8 +68,8 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
             headers: vec![(excerpt(b"name"), Some(excerpt(b"text")))],
             header_count: 2,
         },
-        key: Some(Decoded::Failed(ErrorText::plain("m"))),
-        value: Some(Decoded::Json { schema: "s".to_owned(), json: "1".to_owned() }),
+        key: Some(DecodedPart::Failed(ErrorText::plain("m"))),
+        value: Some(DecodedPart::Json { schema: "s".to_owned(), json: "1".to_owned() }),
     };
 
     let gap =

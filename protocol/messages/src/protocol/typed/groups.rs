@@ -7,7 +7,7 @@ use super::TypedRequest;
 use crate::protocol::{
     Answer, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, DeadLetterAction, DeadLetterInfo,
     LetterGaps, OpenRecords, OpenSelection, QueueAnswer, QueueInfo, QueueRequest, QueueStart, QueueStep,
-    Request, Reservation, Settled, ShareGroupInfo, ShareGroupSummary, TakeRequest, TakeResult,
+    Request, Reservation, SettleResult, ShareGroupInfo, ShareGroupSummary, TakeRequest, TakeResult,
     TransactionAnswer, TransactionInfo, TransactionRequest, TransactionSummary,
 };
 
@@ -80,7 +80,7 @@ pub fn settle_dead_letters(
     log: LogId,
     offsets: Vec<Offset>,
     action: DeadLetterAction,
-) -> TypedRequest<Settled> {
+) -> TypedRequest<SettleResult> {
     let request = Request::Queues(QueueRequest::Settle { group: group.to_owned(), log, offsets, action });
     TypedRequest::new(request, content!(Answer::Queues(QueueAnswer::Settled(settled)) => settled))
 }

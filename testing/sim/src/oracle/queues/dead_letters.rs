@@ -4,7 +4,7 @@
 //!
 //! Not here: the contents of letters ([`super::letters`]).
 
-use tidelog_messages::protocol::{DeadLetterAction, DeadLetterInfo, Settled};
+use tidelog_messages::protocol::{DeadLetterAction, DeadLetterInfo, SettleResult};
 use tidelog_state::queues::{DeadLetter, Failure, Letter, RecordState, UnfinishedRecord};
 use tidelog_wire::ids::{Generation, LogId, Offset, TimestampMs};
 
@@ -157,7 +157,7 @@ impl Queues {
     ///
     /// # Errors
     /// No committed entry has its effect, or another response has confirmed that entry.
-    pub(crate) fn settled(&mut self, group: &str, log: LogId, settled: &Settled) -> Result<()> {
+    pub(crate) fn settled(&mut self, group: &str, log: LogId, settled: &SettleResult) -> Result<()> {
         let mut ledger = self.ledgers.get_mut(&log).and_then(|all| all.get_mut(group));
         let mut are_committed = true;
         for offset in settled.done.iter().chain(&settled.gone) {

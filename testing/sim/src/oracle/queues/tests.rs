@@ -1,6 +1,6 @@
 //! Shows the violations that no seeded defect causes.
 
-use tidelog_messages::protocol::{AcknowledgeType, AcquiredRange, DeadLetterAction, Settled};
+use tidelog_messages::protocol::{AcknowledgeType, AcquiredRange, DeadLetterAction, SettleResult};
 use tidelog_state::queues::{
     DeadLetter, Failure, Holder, Progress, QueueChange, QueueOpening, RecordState, UnfinishedRecord,
 };
@@ -232,7 +232,7 @@ fn only_an_operator_retries_a_record_and_never_an_accepted_one() {
 #[test]
 fn each_confirmed_retry_needs_an_entry_of_its_own() {
     let mut scene = Scene::given_up();
-    let settled = Settled { done: vec![Offset(0)], gone: Vec::new() };
+    let settled = SettleResult { done: vec![Offset(0)], gone: Vec::new() };
     scene.queues.asked(GROUP, LOG, &[Offset(0)], DeadLetterAction::Retry);
     assert!(scene.queues.settled(GROUP, LOG, &settled).is_err());
     assert_eq!(scene.retry(), None);

@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use tidelog_client::{
-    Client, Consumer, ConsumerOptions, Delivered, Delivery, NewRecord, Producer, ProducerOptions, Start,
+    Client, Consumer, ConsumerOptions, Delivery, NewRecord, Producer, ProducerOptions, RecordMetadata, Start,
 };
 use tidelog_operations::concurrently::each;
 use tokio::runtime::Handle;
@@ -102,7 +102,7 @@ fn numbered(number: u64, partition: u32, filler: &[u8]) -> NewRecord {
 
 /// A consumer that has fetched from the partition of `probe`, and continues after it.
 async fn consumer_after(probe: Delivery, reader: Client, channel: String) -> Result<Consumer> {
-    let Delivered { partition, offset, .. } = probe.await?;
+    let RecordMetadata { partition, offset, .. } = probe.await?;
     let mut consumer =
         reader.consumer(&channel, partition, Start::Offset(offset), ConsumerOptions::default()).await?;
     consumer.poll().await?;

@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 
-use tidelog_messages::protocol::{Affected, Finding, FindingKind, Level, NextStep};
+use tidelog_messages::protocol::{AffectedPartitions, Finding, FindingKind, Level, NextStep};
 
 /// Most lines of evidence in one finding, and most numbers in one list.
 pub(super) const LISTED_MAX: usize = 10;
@@ -21,7 +21,7 @@ pub(super) fn finding(
     next: NextStep,
 ) -> Finding {
     let nodes = Vec::new();
-    let affected = Affected::default();
+    let affected = AffectedPartitions::default();
     let evidence = Vec::new();
     let risk = risk.to_owned();
     Finding { kind, level, summary, since: None, nodes, affected, evidence, risk, next, loss: None }
