@@ -32,6 +32,7 @@ pub(crate) mod writer_files;
 pub use disk_use::bytes_below;
 pub(crate) use disk_use::preallocated_below;
 pub use failed_syncs::write_again;
+pub(crate) use failed_syncs::write_again_with;
 pub use handle_retry::with_handle;
 pub use io_errors::is_refusal;
 

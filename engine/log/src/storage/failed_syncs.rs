@@ -30,6 +30,18 @@ const WRITE_BYTES_MAX: u64 = 64 << 10;
 /// Those of the file operations used. A file system that copies on write may be full. Bytes that were not durable may
 /// have vanished, so read the file again.
 pub fn write_again(file: &dyn File, range: Range<u64>) -> io::Result<()> {
+    write_again_with(file, range, |write| write())
+}
+
+/// Like [`write_again`], but `attempt` runs each write, and may repeat it after it has made space.
+///
+/// A repetition of the whole function would be wrong. It would read the file again, and take vanished bytes for the
+/// right ones. A single write still has its bytes in memory.
+pub(crate) fn write_again_with(
+    file: &dyn File,
+    range: Range<u64>,
+    attempt: impl Fn(&dyn Fn() -> io::Result<()>) -> io::Result<()>,
+) -> io::Result<()> {
     if range.is_empty() {
         return Ok(());
     }
@@ -40,7 +52,7 @@ pub fn write_again(file: &dyn File, range: Range<u64>) -> io::Result<()> {
         let bytes = file.read(Position(part.start), narrow(part.end - part.start))?;
         let window = part.start - part.start % WINDOW_BYTES;
         file.drop_cached(window..window.saturating_add(WINDOW_BYTES));
-        write_readable(file, part.start, &bytes)?;
+        attempt(&|| write_readable(file, part.start, &bytes))?;
     }
     Ok(())
 }

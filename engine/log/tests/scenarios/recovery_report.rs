@@ -161,6 +161,23 @@ fn recovery_of_a_full_disk_succeeds() {
     assert!(engine.disk_space().refuses_writes, "the reserve was released");
 }
 
+/// Regression: on a full btrfs, an overwrite needs space too. Recovery could not write the frames behind the checkpoint
+/// again, and did not release the reserve. So a raft group stayed halted on all nodes, and the nodes never became ready.
+#[test]
+fn recovery_uses_the_reserve_to_write_frames_again_on_a_full_disk_that_copies_on_write() {
+    let (disk, state) = crashed(3, 8);
+    let with_reserve = Options { reserve_bytes: 1 << 20, ..options() };
+    let engine = Engine::open(disk.storage(), data(), with_reserve).unwrap();
+    assert!(engine.disk_space().reserve_held);
+    disk.set_copy_on_write(true);
+    disk.set_free_bytes(0);
+
+    let (_, recovery) = open(&engine, Some(&state));
+
+    assert_eq!(recovery.kept_frames, 5);
+    assert!(!engine.disk_space().reserve_held, "the reserve was released");
+}
+
 /// Damage to a directory, as after an accident.
 #[derive(Clone, Debug)]
 enum Accident {

@@ -27,8 +27,9 @@ use crate::segment::frame::FrameFault;
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::sealed::load_sealed;
 use crate::segment::walk::VerifiedFrame;
+use crate::storage::io_errors::is_full;
 use crate::storage::salvage::Salvage;
-use crate::storage::{File, Position, is_zeros, sync_parents, write_again};
+use crate::storage::{File, Position, is_zeros, sync_parents, write_again_with};
 
 /// A recovered log.
 #[derive(Debug)]
@@ -291,7 +292,7 @@ impl<'a> Recovery<'a> {
     ///
     /// The bytes are first written again. After a failed sync in an earlier process they may be
     /// only in the cache, in pages that are marked clean. A sync alone would then succeed without
-    /// writing them.
+    /// writing them. A file system that copies on write needs space for that, so the writes may use the reserve.
     pub(crate) fn sync_kept(
         &mut self,
         found: &OwnSegment,
@@ -307,8 +308,11 @@ impl<'a> Recovery<'a> {
 
         let before = self.stopwatch.enter(Phase::Sync);
         let io = |action| move |source| failed(&found.path, action, source);
-        write_again(found.file.as_ref(), from.get()..to.get())
-            .map_err(io("write again what was recovered of"))?;
+        let reserve = &self.core.reserve;
+        write_again_with(found.file.as_ref(), from.get()..to.get(), |write| {
+            reserve.with_reserve(write, is_full)
+        })
+        .map_err(io("write again what was recovered of"))?;
         found.file.sync().map_err(io("sync the recovered"))?;
         self.stopwatch.enter(before);
         Ok(())
