@@ -136,7 +136,8 @@ def test_a_copy_beside_the_original_has_no_plain_record(source):
     source.run(*source.restore("copy"), "--channel", "copy", "--as", "second")
     assert source.values("second") == PLAIN + SECRET
     status = source.json("keys", "status")
-    assert [channel["name"] for channel in status["plain_channels"]] == ["mixed"]
+    # The audit log has events from before `keys enable`, unless the cluster has created it later.
+    assert {channel["name"] for channel in status["plain_channels"]} - {"__tidelog_audit"} == {"mixed"}
     assert "copy" not in status["plain_backups"]
 
 
