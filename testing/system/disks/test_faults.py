@@ -82,7 +82,7 @@ def test_a_restart_after_a_failed_sync_survives_a_power_cut(site):
 
 def test_a_node_stops_if_its_disk_fails_flushes(site):
     workload = site.begin()
-    node = site.leaders("orders")[0]
+    node = site.first_leader("orders")
     site.volumes[node].tell("fail_flushes")
     assert site.processes[node].wait(SECONDS_MAX) == DISK_FAILED
     assert site.volumes[node].count("failed_flushes")
@@ -122,7 +122,7 @@ def test_consumers_get_past_a_bad_block_of_the_leader(site):
     workload = site.begin()
     workload.wait_for_progress(200)
     site.settle()
-    node = site.leaders("orders")[0]
+    node = site.first_leader("orders")
     file = segments(site, node)[0]
     failed_reads = site.volumes[node].damage(file, record_in(file, 0.5))
     workload.read_orders()
@@ -136,7 +136,7 @@ def test_a_node_starts_with_a_bad_block(site, kind):
     # Without a checkpoint, the start needs the whole raft log.
     workload = site.begin(checkpoint_seconds=600)
     workload.wait_for_progress(100)
-    node = site.leaders("orders")[0]
+    node = site.first_leader("orders")
     site.crash(node)
     workload.wait_for_progress()
     files = segments(site, node) if kind == "segment" else sorted(site.data(node).glob("raft/*.raftlog"))
@@ -247,7 +247,7 @@ def test_preallocated_space_is_not_a_full_disk(site):
 
 def test_two_nodes_go_on_beside_a_full_disk(site):
     workload = site.begin()
-    node = site.leaders("orders")[0]
+    node = site.first_leader("orders")
     site.volumes[node].fill()
     until("the finding", lambda: "disk_filling" in site.findings())
     workload.wait_for_progress(100)

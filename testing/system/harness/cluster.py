@@ -98,6 +98,11 @@ class Cluster(Sandbox):
     def leaders(self, channel):
         return [partition["leader"] for partition in self.json("channel", "describe", channel)["partitions"]]
 
+    def first_leader(self, channel):
+        """The leader of partition 0. Waits while there is none, as during a transfer to the preferred node."""
+        [node] = until("a leader", lambda: [node for node in self.leaders(channel)[:1] if node is not None])
+        return node
+
     # The nodes of `tidelog up`.
 
     def start(self, *options, nodes=NODES, settings=None, server=None):
