@@ -1,7 +1,7 @@
 """Runs librdkafka's own tests: all that need a broker.
 
 1. Each test is a process with a new cluster. Some need one that creates no topics by use, or one with logins.
-2. A failed test runs again, alone: many of them measure time, and fail on a busy machine.
+2. A failed test runs again, alone and with another new cluster: many of them measure time, and fail on a busy machine.
 3. Each node must still be running at the end, and its log must be free of panics.
 """
 
@@ -108,19 +108,25 @@ def prepare(cluster, source, kind, number):
 
 
 @pytest.mark.parametrize(("kind", "number"), [(kind, number) for kind in KINDS for number in KINDS[kind]])
-def test_librdkafka(cluster, source, kind, number):
+def test_librdkafka(cluster, new_cluster, source, kind, number):
     with install.locked("suite", fcntl.LOCK_SH):
-        variables = prepare(cluster, source, kind, number)
-        failure = attempt(cluster, "first", source, variables)
+        failure = attempt(cluster, "first", source, prepare(cluster, source, kind, number))
+    check_nodes(cluster)
     if failure and number not in MISSING:
         print(f"the first attempt has failed: {failure}")
-        with install.locked("suite"):
-            failure = attempt(cluster, "second", source, variables)
+        # A subscription by pattern would match the topics that the first attempt has left.
+        with install.locked("suite"), new_cluster() as second:
+            failure = attempt(second, "second", source, prepare(second, source, kind, number))
+            check_nodes(second)
+            # Inside of the block, so that a failure keeps the logs of this cluster.
+            assert not failure
+    if failure:
+        pytest.xfail(f"needs {MISSING[number]}")
+
+
+def check_nodes(cluster):
     assert not [node for node in cluster.up() if node["started"]], "nodes have ended"
     assert not [node for node in cluster.admin if "panicked at" in cluster.log(node)]
-    if failure and number in MISSING:
-        pytest.xfail(f"needs {MISSING[number]}")
-    assert not failure
 
 
 def attempt(cluster, name, source, variables):
