@@ -4,6 +4,7 @@ Each test causes a fault, shows that it has happened, and ends it. It starts the
 none of their files. Then the cluster must heal, and keep the promise of `harness/workload.py`.
 """
 
+import contextlib
 import os
 
 import pytest
@@ -160,6 +161,24 @@ def refuses_appends(site):
     return errors == [KafkaError.KAFKA_STORAGE_ERROR] and "disk_filling" in site.findings()
 
 
+def has_reserve(site, node):
+    """A node writes the signature of its reserve last."""
+    with contextlib.suppress(FileNotFoundError), open(site.data(node) / "reserve", "rb") as file:
+        return file.read(8) == b"tlreserv"
+    return False
+
+
+def restore_reserves(site):
+    """Frees the disk of each node that has released its reserve, and waits until the node has a new one.
+
+    A btrfs that is filled up to 55 MiB can have no free space a moment later. A start then needs the reserve.
+    """
+    for node in site.nodes:
+        if not has_reserve(site, node):
+            site.volumes[node].filler.unlink(missing_ok=True)
+    until("a reserve on each node", lambda: all(has_reserve(site, node) for node in site.nodes))
+
+
 @pytest.mark.parametrize("file_system", FILE_SYSTEMS)
 def test_nodes_survive_disks_that_are_suddenly_full(site):
     workload = site.begin(raft_prefill=0)
@@ -266,6 +285,7 @@ def test_nodes_start_and_serve_reads_on_full_disks(site):
     site.create("probe")
     # Just below the limit for appends, and then with nothing but the disk reserve.
     for free_bytes in [55 * MIB, 0]:
+        restore_reserves(site)
         site.crash(*site.nodes)
         for volume in site.volumes:
             volume.fill(free_bytes)
