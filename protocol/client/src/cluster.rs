@@ -388,6 +388,9 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<AnswerFrame, CallError> {
         let link = self.link(node, deadline).await?;
+        // Only this node can tell the outcome of such a request. Batches have sequence numbers for their retries.
+        let is_only_attempt = !request.is_repeatable() && !request.appends_batch();
+        let _patience = is_only_attempt.then(|| link.patience());
         let late = |_| {
             self.suspect(node);
             CallError::Sent { reason: format!("node {node} did not answer in time") }

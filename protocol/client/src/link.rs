@@ -12,7 +12,7 @@
 //! - The watch counts ticks without a datagram from the node while answers are outstanding.
 //!   Keep-alives make a live node send an acknowledgement every 50 ms, so 150 ms of silence mean
 //!   that it is dead or unreachable. The watch counts ticks instead of time, so that it does not
-//!   blame the node if this process itself got no processor time.
+//!   blame the node if this process itself got no processor time. A caller can ask it for [`Patience`].
 //!
 //! A stopping node finishes its half of each lane: it accepts no more requests there, but answers
 //! may still arrive on other lanes. The client keeps that connection, and opens a new one for
@@ -24,6 +24,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -37,7 +38,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 mod watch;
 
 use crate::options::ClientOptions;
-use watch::UnansweredCount;
+use watch::{Patience, UnansweredCount};
 
 /// Most unanswered requests on one lane.
 const PENDING_MAX: usize = 4096;
@@ -111,6 +112,7 @@ pub(crate) struct Link {
     pub(crate) welcome: Welcome,
     connection: quinn::Connection,
     lanes: [LaneState; 3],
+    owed: Arc<UnansweredCount>,
     next_correlation: AtomicU64,
     /// Permits for fetches. Fetches may wait at the node for a long time, so they use at most half
     /// of its request slots.
@@ -173,12 +175,19 @@ impl Link {
         let produce = lane(send, receive, BytesMut::new());
         let (send, receive) = open().await?;
         let fetch = lane(send, receive, BytesMut::new());
-        tokio::spawn(watch::run(connection.clone(), owed.clone(), options.silence));
-
         let lanes = [control, produce, fetch];
+        let pending = lanes.each_ref().map(|lane| lane.pending.clone());
+        tokio::spawn(close_if_silent(node, connection.clone(), owed.clone(), pending, options.silence));
+
         let slots = usize::try_from(welcome.limits.requests_max).unwrap_or(usize::MAX);
         let fetches = Arc::new(Semaphore::new((slots / 2).clamp(1, FETCHES_MAX)));
-        Ok(Arc::new(Self { node, welcome, connection, lanes, next_correlation: AtomicU64::new(1), fetches }))
+        let next_correlation = AtomicU64::new(1);
+        Ok(Arc::new(Self { node, welcome, connection, lanes, owed, next_correlation, fetches }))
+    }
+
+    /// Keeps the connection through a short silence, as long as the result exists.
+    pub(crate) fn patience(&self) -> Patience {
+        Patience::new(&self.owed)
     }
 
     /// Whether the connection can carry requests.
@@ -291,6 +300,26 @@ impl PendingRequests {
     }
 }
 
+/// Tells the waiting callers why the connection ends, because QUIC would only say that this side has closed it.
+async fn close_if_silent(
+    node: NodeId,
+    connection: quinn::Connection,
+    owed: Arc<UnansweredCount>,
+    lanes: [Arc<PendingRequests>; 3],
+    silence: Duration,
+) {
+    if !watch::falls_silent(&connection, &owed, silence).await {
+        return;
+    }
+
+    let reason = format!("the node has sent nothing for {} ms", silence.as_millis());
+    let error = LinkError::Lost { node, reason };
+    for lane in lanes {
+        lane.end(&error, error.clone());
+    }
+    connection.close(2_u32.into(), b"the node sends nothing");
+}
+
 /// Reads the answers of one lane until the connection ends.
 struct Reader {
     node: NodeId,
@@ -353,6 +382,9 @@ async fn read_frame(
             Ok(None) => {
                 Frame::check_end(received).map_err(refused)?;
                 return Err(LinkError::Finished { node });
+            }
+            Err(quinn::ReadError::ConnectionLost(cause)) => {
+                return Err(LinkError::Lost { node, reason: cause.to_string() });
             }
             Err(error) => return Err(LinkError::Lost { node, reason: error.to_string() }),
         }
