@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidelog_engine::storage::salvage::Salvage;
-use tidelog_engine::storage::{File, OpenMode, Position, Storage, is_refusal, parent, write_again};
+use tidelog_engine::storage::{File, OpenMode, Position, Storage, is_full, is_refusal, parent, write_again};
 use tidelog_wire::codes::Coded;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, ReplicaId, Term};
@@ -334,7 +334,7 @@ impl Votes {
     fn write_error(&self, action: &'static str) -> impl FnOnce(io::Error) -> VotesError {
         let path = self.path.clone();
         move |source| {
-            if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+            if is_full(&source) {
                 VotesError::DiskFull { path, source }
             } else {
                 VotesError::Io { path, action, source }

@@ -34,7 +34,7 @@ pub(crate) use disk_use::preallocated_below;
 pub use failed_syncs::write_again;
 pub(crate) use failed_syncs::write_again_with;
 pub use handle_retry::with_handle;
-pub use io_errors::is_refusal;
+pub use io_errors::{is_full, is_refusal};
 
 use std::fmt;
 use std::io::{self, ErrorKind};

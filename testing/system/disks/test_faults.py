@@ -299,3 +299,26 @@ def test_nodes_start_and_serve_reads_on_full_disks(site):
     for volume in site.volumes:
         volume.filler.unlink()
     workload.verify()
+
+
+@pytest.mark.parametrize("nodes", [1], ids=["alone"])
+@pytest.mark.parametrize("file_system", ["btrfs"])
+def test_a_node_without_reserve_and_space_says_so_and_starts_once_there_is_space(site):
+    workload = site.begin(raft_prefill=0)
+    workload.wait_for_progress()
+    workload.stop()
+    site.crash(0)
+    (site.data(0) / "reserve").unlink()
+    # btrfs counts the space of a removed file as free only later.
+    site.volumes[0].remount()
+    site.volumes[0].fill()
+
+    site.start_nodes(0)
+    assert site.processes[0].wait(SECONDS_MAX) != 0
+    assert "No space left on device" in site.log(0).splitlines()[-1]
+
+    site.volumes[0].filler.unlink()
+    site.volumes[0].remount()
+    site.start_nodes(0)
+    wait_for_health(site)
+    workload.verify_records()

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 
 use tidelog_engine::directory::OpenError;
 use tidelog_engine::replica::Engine;
-use tidelog_engine::storage::{is_gone, read_whole, replace_file};
+use tidelog_engine::storage::{is_full, is_gone, read_whole, replace_file};
 use tidelog_messages::protocol::AffectedPartitions;
 use tidelog_state::channels::Channel;
 use tidelog_state::cluster::events::{Note, Topic};
@@ -131,8 +131,6 @@ pub(super) fn add(
 
     let bytes = UnreportedLosses(notes).to_bytes();
     let write = || replace_file(engine.storage().as_ref(), &path(engine), &bytes);
-    let is_full =
-        |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
     engine.with_reserve(write, is_full).map_err(failed("write"))
 }
 

@@ -9,6 +9,7 @@ use std::io;
 use std::path::Path;
 
 use raft_engine::Error as E;
+use tidelog_engine::storage::is_full;
 
 use super::{BadBlock, RaftLogError};
 
@@ -19,7 +20,7 @@ pub(super) fn disk_error(dir: &Path, action: &'static str, source: io::Error) ->
     }
 
     let path = dir.to_path_buf();
-    if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+    if is_full(&source) {
         // raft-engine's text says less than the error kind.
         return RaftLogError::Full { path, source: source.kind().into() };
     }
@@ -50,7 +51,7 @@ pub(super) fn engine_error(dir: &Path, action: &'static str, error: E) -> RaftLo
 /// Converts a panic that ended a purge.
 pub(super) fn purging_panic(panic: &(dyn Any + Send)) -> E {
     let says = |what: &str| panic.downcast_ref::<String>().is_some_and(|words| words.contains(what));
-    if says("StorageFull") || says("TryAgain") {
+    if says("StorageFull") || says("QuotaExceeded") || says("TryAgain") {
         return E::Io(io::ErrorKind::StorageFull.into());
     }
     E::Other("it panicked; see the lines above".into())

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use tidelog_engine::storage::is_full;
 use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 
@@ -86,7 +87,7 @@ impl SnapshotError {
     /// Whether a write has found the disk full.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+        matches!(self, Self::Io { source, .. } if is_full(source))
     }
 
     /// Whether the content of the disk is unknown, so that the node must stop.

@@ -30,7 +30,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidelog_engine::replica::{Checkpoint, Engine};
-use tidelog_engine::storage::{Storage, read_whole, replace_file};
+use tidelog_engine::storage::{Storage, is_full, read_whole, replace_file};
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
@@ -93,9 +93,7 @@ pub fn remove_obsolete(
     let content = starts.to_bytes();
     let file = [crc32c::crc32c(&content).to_le_bytes().as_slice(), &content].concat();
     let write = || replace_file(staging.storage.as_ref(), &path, &file);
-    engine
-        .with_reserve(write, |error| error.kind() == ErrorKind::StorageFull)
-        .map_err(io(&path, "write the file"))?;
+    engine.with_reserve(write, is_full).map_err(io(&path, "write the file"))?;
     remove(engine, &starts);
     Ok(())
 }

@@ -104,7 +104,7 @@ impl DiskReserve {
     /// has released the reserve meanwhile.
     pub(crate) fn with_reserve<T, E>(
         &self,
-        attempt: impl Fn() -> Result<T, E>,
+        mut attempt: impl FnMut() -> Result<T, E>,
         is_full: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
         let given = self.given.load(Ordering::Acquire);

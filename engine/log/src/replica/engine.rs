@@ -145,7 +145,7 @@ impl Engine {
     /// Those of the last attempt.
     pub fn with_reserve<T, E>(
         &self,
-        attempt: impl Fn() -> Result<T, E>,
+        attempt: impl FnMut() -> Result<T, E>,
         is_full: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
         self.core.reserve.with_reserve(attempt, is_full)
@@ -173,7 +173,7 @@ impl Engine {
     /// Those of the last attempt.
     pub fn with_raft_reserve<T, E>(
         &self,
-        attempt: impl Fn() -> Result<T, E>,
+        attempt: impl FnMut() -> Result<T, E>,
         is_full: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
         self.raft_volume().map_or(&self.core.reserve, |volume| &volume.reserve).with_reserve(attempt, is_full)

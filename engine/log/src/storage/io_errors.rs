@@ -7,8 +7,9 @@ use std::io::{self, ErrorKind};
 
 use rustix::io::Errno;
 
-/// Whether an error means that the disk is full.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+/// Whether an error means that the disk is full, or that the quota of this user is used up.
+#[must_use]
+pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 

@@ -9,9 +9,10 @@ use proptest::prelude::*;
 use tidelog_engine::directory::report_file::REPORTS_KEPT;
 use tidelog_engine::directory::{Clock, Options};
 use tidelog_engine::replica::{Engine, LogState};
-use tidelog_engine::storage::sim_disk::{Crash, Operation, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Operation, SimDisk, WrittenPart};
 use tidelog_engine::storage::{OpenMode, Position, read_whole};
 use tidelog_wire::ids::{Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use crate::recovery_rows::{bases, crashed, read_around, refuse, reopen};
 use crate::world::{
@@ -175,6 +176,25 @@ fn recovery_uses_the_reserve_to_write_frames_again_on_a_full_disk_that_copies_on
     let (_, recovery) = open(&engine, Some(&state));
 
     assert_eq!(recovery.kept_frames, 5);
+    assert!(!engine.disk_space().reserve_held, "the reserve was released");
+}
+
+/// Regression: recovery appends a byte to find out whether a segment ends in a bad block. That write did not use the
+/// reserve, so the log stayed closed on a full disk.
+#[test]
+fn recovery_uses_the_reserve_to_probe_a_bad_block_on_a_full_disk() {
+    let (disk, state) = crashed(3, 3);
+    let with_reserve = Options { reserve_bytes: 1 << 20, ..options() };
+    let engine = Engine::open(disk.storage(), data(), with_reserve).unwrap();
+    let path = segment_path(state.active_base.get());
+    let length = wide(read_file(&disk, &path).len());
+    disk.spoil(&path, length - 1..length).unwrap();
+    disk.drop_caches();
+    disk.set_free_bytes(0);
+    disk.inject(Fault { written: WrittenPart::Nothing, ..Fault::next(Operation::Write, Failure::NoSpace) });
+
+    open(&engine, Some(&state));
+
     assert!(!engine.disk_space().reserve_held, "the reserve was released");
 }
 

@@ -283,3 +283,28 @@ fn a_start_may_use_the_disk_reserve_for_the_votes() {
         cluster.start_without_links(log).await;
     });
 }
+
+/// Regression: a start did not release the reserve for the votes that it copies from the raft log. It also took an
+/// exhausted quota for a failure of the disk.
+#[test]
+fn a_start_uses_the_reserve_if_its_votes_find_no_space() {
+    for (failure, has_lost_votes) in [(Failure::NoSpace, true), (Failure::NoQuota, false)] {
+        let mut cluster = Cluster::new(1);
+        cluster.settings.reserve_bytes = LARGE_RESERVE_BYTES;
+        cluster.play(async |cluster| {
+            let (group, log) = cluster.begin().await;
+            cluster.settle(group).await;
+            cluster.kill(2);
+
+            let disk = &cluster.nodes[2].disk;
+            if has_lost_votes {
+                disk.storage().remove(&PathBuf::from(tidelog_sim::node::DATA).join("votes")).unwrap();
+            }
+            disk.inject(Fault::next(Operation::Write, failure.clone()).on_path("votes"));
+            cluster.start(2).await;
+
+            cluster.append(group, log, 3).await;
+            cluster.wait_for_records(log, 4).await;
+        });
+    }
+}

@@ -46,6 +46,7 @@ use tidelog_consensus::votes::{RecoveredVotes, Vote, Votes, VotesError};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::{Checkpoint, CheckpointError, Engine};
 use tidelog_engine::seeded;
+use tidelog_engine::storage::is_full;
 use tidelog_state::checkpoint::genesis_checkpoint;
 use tidelog_state::cluster::UNBOUND;
 use tidelog_state::command::routed_log;
@@ -147,7 +148,8 @@ pub(super) fn recover(config: &NodeConfig) -> Result<RecoveredNode, StartError> 
         config.metrics.recovered_groups.inc();
     }
 
-    votes.record(&votes_behind(&starts))?;
+    let behind = votes_behind(&starts);
+    engine.with_reserve(|| votes.record(&behind), |error| matches!(error, VotesError::DiskFull { .. }))?;
     if let Some(why) = &loss {
         halt_all(&mut starts, &mut absent, |group, replica| lost_status(group, replica, why.clone()));
     }
@@ -194,7 +196,7 @@ pub(super) fn recover(config: &NodeConfig) -> Result<RecoveredNode, StartError> 
 
 /// Opening the votes writes them again. On btrfs, that needs free space.
 fn lacks_space(error: &VotesError) -> bool {
-    matches!(error, VotesError::Io { source, .. } if source.kind() == std::io::ErrorKind::StorageFull)
+    matches!(error, VotesError::Io { source, .. } if is_full(source))
 }
 
 /// Halts the replicas that would start, now or after their repair.

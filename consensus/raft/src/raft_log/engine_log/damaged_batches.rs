@@ -25,7 +25,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use tidelog_engine::replica::Engine;
-use tidelog_engine::storage::{read_whole, replace_file};
+use tidelog_engine::storage::{is_full, read_whole, replace_file};
 use tidelog_wire::limits::MIB;
 
 use super::left_files::files;
@@ -41,7 +41,7 @@ const NOTES_BYTES: usize = MIB;
 /// The disk refuses a read or a write. Each byte is still in the log or in quarantine. If the disk is too full
 /// even without its reserve, nothing has changed.
 pub fn begin_after_damage(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {
-    engine.with_raft_reserve(|| shorten(engine, dir, why), |error| error.kind() == io::ErrorKind::StorageFull)
+    engine.with_raft_reserve(|| shorten(engine, dir, why), is_full)
 }
 
 fn shorten(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {

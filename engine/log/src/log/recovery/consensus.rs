@@ -159,7 +159,8 @@ impl Recovery<'_> {
             return Ok(false);
         }
         if found.len == mark.get() {
-            match found.file.write_at(mark, &[&[0]]) {
+            let append_byte = || found.file.write_at(mark, &[&[0]]);
+            match self.core.reserve.with_reserve(append_byte, is_full) {
                 Ok(()) => return found.file.truncate(found.len).map(|()| false).map_err(io("cut to size")),
                 Err(source) if is_full(&source) => return Err(failed(&found.path, "write to", source)),
                 Err(_) => {}

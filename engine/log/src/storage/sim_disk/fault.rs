@@ -92,6 +92,8 @@ pub enum Failure {
     Io,
     /// ENOSPC: the file system is full.
     NoSpace,
+    /// EDQUOT: the user has reached its quota.
+    NoQuota,
     /// EMFILE: the process has reached its limit of open files.
     NoHandles,
     /// EROFS: the file system has become read-only.
@@ -117,6 +119,7 @@ impl Failure {
         match self {
             Self::Io | Self::Lost | Self::Misdirected { .. } => rustix::io::Errno::IO.into(),
             Self::NoSpace => rustix::io::Errno::NOSPC.into(),
+            Self::NoQuota => rustix::io::Errno::DQUOT.into(),
             Self::NoHandles => rustix::io::Errno::MFILE.into(),
             Self::ReadOnly => rustix::io::Errno::ROFS.into(),
             Self::Short => ErrorKind::UnexpectedEof.into(),

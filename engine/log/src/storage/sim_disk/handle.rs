@@ -101,7 +101,12 @@ impl File for SimFile {
             return state.write(self.ino, position.get(), &bytes);
         };
         match failure {
-            Failure::Io | Failure::NoSpace | Failure::NoHandles | Failure::ReadOnly | Failure::Short => {
+            Failure::Io
+            | Failure::NoSpace
+            | Failure::NoQuota
+            | Failure::NoHandles
+            | Failure::ReadOnly
+            | Failure::Short => {
                 let part = match written {
                     WrittenPart::ByChance => state.part_of(bytes.len()),
                     WrittenPart::Nothing => 0,
