@@ -46,9 +46,10 @@ impl<'a> ClusterAdmin<'a> {
         let coming = handle.coming_moves().await.ok_or(ProposeError::Stopping)?;
         let replicas =
             coming.iter().filter(|step| !step.for_balance).take(MOVES_MAX).map(Move::to_string).collect();
+        let (steps, _) = hand_overs(handle);
         let mut leaders = Vec::new();
 
-        for step in hand_overs(handle) {
+        for step in steps {
             if !dry_run && handle.leader(step.group) == Some(self.context.node()) {
                 handle.transfer(step.group, step.to, self.context.limits().request).await?;
                 self.context.record_move(EventKind::Leader, format!("rebalanced: {}", step.text)).await;
@@ -72,7 +73,7 @@ impl<'a> ClusterAdmin<'a> {
         let coming = handle.coming_moves().await.ok_or(ProposeError::Stopping)?;
         let set = catalogue.balance();
         let mut reasons = failures(&catalogue, &handle.connected(), health);
-        let mut moves = hand_overs(handle);
+        let (mut moves, held_back) = hand_overs(handle);
 
         // With a failure, a preferred leader that lags may never take over.
         moves.retain(|step| {
@@ -102,6 +103,9 @@ impl<'a> ClusterAdmin<'a> {
             is_paused: set.paused,
             is_measured,
         };
+
+        // The leader with the better links is the right one for now. So these reasons do not change the state.
+        reasons.extend(held_back);
 
         let leaders = nodes.iter().filter(|node| node.partitions_led > 0).count();
         let left = estimate(&moves, leaders, set.copy_bytes_per_second, |group| loads.leader(group))
@@ -182,26 +186,61 @@ const fn state(facts: BalanceFacts) -> BalanceState {
     }
 }
 
-/// The raft groups whose preferred leader is connected, has space and has good enough links, but does not lead.
-fn hand_overs(handle: &NodeHandle) -> Vec<PlannedMove> {
-    let loads = handle.loads();
-    let alive = handle.connected();
-    let hand_overs =
-        placement::preferred_leaders(&handle.catalogue()).into_iter().filter_map(|(group, to)| {
+/// A raft group whose preferred leader is connected and has space, but does not lead.
+struct HandOver {
+    group: GroupId,
+    from: NodeId,
+    to: NodeId,
+}
+
+impl HandOver {
+    fn all(handle: &NodeHandle) -> Vec<Self> {
+        let loads = handle.loads();
+        let alive = handle.connected();
+        let preferred = placement::preferred_leaders(&handle.catalogue());
+        let due = preferred.into_iter().filter_map(|(group, to)| {
             let from = handle.leader(group).or_else(|| loads.leader(group))?;
-            let is_able =
-                alive.contains(&to) && !handle.is_disk_full(to) && !handle.has_worse_links(to, from, group);
-            (from != to && is_able).then(|| PlannedMove {
-                group,
-                text: format!("raft group {group}: leader from node {from} to node {to}"),
-                is_leader_change: true,
-                to: Some(to),
-                bytes: Some(0),
-                bytes_done: 0,
-                under_way: true,
-            })
+            let is_able = alive.contains(&to) && !handle.is_disk_full(to);
+            (from != to && is_able).then_some(Self { group, from, to })
         });
-    hand_overs.collect()
+        due.collect()
+    }
+
+    fn waits_for_links(&self, handle: &NodeHandle) -> bool {
+        handle.has_worse_links(self.to, self.from, self.group)
+    }
+
+    fn planned(self) -> PlannedMove {
+        let Self { group, from, to } = self;
+        PlannedMove {
+            group,
+            text: format!("raft group {group}: leader from node {from} to node {to}"),
+            is_leader_change: true,
+            to: Some(to),
+            bytes: Some(0),
+            bytes_done: 0,
+            under_way: true,
+        }
+    }
+}
+
+/// The hand-overs that will happen, and one line for each node whose links hold back the others.
+fn hand_overs(handle: &NodeHandle) -> (Vec<PlannedMove>, Vec<String>) {
+    let mut coming = Vec::new();
+    let mut waiting = BTreeMap::<NodeId, Vec<String>>::new();
+    for hand_over in HandOver::all(handle) {
+        if hand_over.waits_for_links(handle) {
+            waiting.entry(hand_over.to).or_default().push(hand_over.group.to_string());
+        } else {
+            coming.push(hand_over.planned());
+        }
+    }
+
+    let reason = |(node, groups): (NodeId, Vec<String>)| {
+        let groups = groups.join(", ");
+        format!("node {node} leads less than its share until its links are better (raft groups: {groups})")
+    };
+    (coming, waiting.into_iter().map(reason).collect())
 }
 
 fn planned(step: &Move) -> PlannedMove {

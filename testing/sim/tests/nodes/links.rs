@@ -1,11 +1,11 @@
 //! Links that stay connected, but lose packets.
 
-use tidelog_messages::protocol::FindingKind;
+use tidelog_messages::protocol::{BalanceState, FindingKind};
 
 use super::*;
 
 /// Regression: a node lost 10 % of its packets and kept leading. Small appends took 5.9 s, although the two other
-/// nodes were a sound majority.
+/// nodes were a sound majority. Later, the plan said only "balanced" while such a node led less than its share.
 #[test]
 fn leaders_leave_a_node_with_lossy_links_and_return_once_these_are_repaired() {
     Cluster::new(1).with_ordered_messages().play(async |cluster| {
@@ -25,8 +25,11 @@ fn leaders_leave_a_node_with_lossy_links_and_return_once_these_are_repaired() {
         let settled = term(cluster);
         cluster.pause(Duration::from_secs(60)).await;
         assert_eq!(term(cluster), settled, "the group must not go back and forth");
-        let moves = rebalancing::plan(cluster).await.moves;
-        assert!(moves.is_empty(), "the plan must not wait for the group to return: {moves:?}");
+        let plan = rebalancing::plan(cluster).await;
+        assert!(plan.moves.is_empty(), "the plan must not wait for the group to return: {plan:?}");
+        assert_eq!(plan.state, BalanceState::Balanced);
+        let [reason] = plan.reasons.as_slice() else { panic!("{plan:?}") };
+        assert!(reason.starts_with(&format!("node {preferred} leads less than its share")), "{reason}");
 
         cluster.links.make_lossy(None);
         cluster.pause(Duration::from_secs(240)).await;
