@@ -388,9 +388,6 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<AnswerFrame, CallError> {
         let link = self.link(node, deadline).await?;
-        // Only this node can tell the outcome of such a request. Batches have sequence numbers for their retries.
-        let is_only_attempt = !request.is_repeatable() && !request.appends_batch();
-        let _patience = is_only_attempt.then(|| link.patience());
         let late = |_| {
             self.suspect(node);
             CallError::Sent { reason: format!("node {node} did not answer in time") }
@@ -434,7 +431,7 @@ impl Cluster {
         }
     }
 
-    /// Converts the error of a connection. A lost connection and a stopping node make the node
+    /// Converts the error of a connection. A lost connection, a silence and a stop make the node
     /// suspect.
     pub(crate) fn link_failed(&self, link: &Link, error: LinkError) -> CallError {
         let reason = error.to_string();
@@ -445,7 +442,7 @@ impl Cluster {
                 self.suspect(node);
                 CallError::NotSent { reason }
             }
-            LinkError::Unanswered { node } => {
+            LinkError::Unanswered { node } | LinkError::Silent { node, .. } => {
                 self.suspect(node);
                 CallError::Sent { reason }
             }

@@ -166,6 +166,7 @@ impl Dialer {
             LinkError::Protocol { node, source } => fatal(ClientError::Protocol { node, source }),
             // A node checks the client's certificate after the client has completed the handshake.
             LinkError::Lost { .. }
+            | LinkError::Silent { .. }
             | LinkError::Full { .. }
             | LinkError::Finished { .. }
             | LinkError::Unanswered { .. } => match connection.close_reason() {

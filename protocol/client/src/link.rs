@@ -12,7 +12,12 @@
 //! - The watch counts ticks without a datagram from the node while answers are outstanding.
 //!   Keep-alives make a live node send an acknowledgement every 50 ms, so 150 ms of silence mean
 //!   that it is dead or unreachable. The watch counts ticks instead of time, so that it does not
-//!   blame the node if this process itself got no processor time. A caller can ask it for [`Patience`].
+//!   blame the node if this process itself got no processor time.
+//!
+//! A node that only gets no processor time is silent too. That costs little if the client can send
+//! the request again. But the outcome of a request that must not be repeated, such as the creation
+//! of a channel, would be unknown for no reason. So such a request waits until the idle timeout of
+//! QUIC. All other requests fail at once, and new ones use another connection.
 //!
 //! A stopping node finishes its half of each lane: it accepts no more requests there, but answers
 //! may still arrive on other lanes. The client keeps that connection, and opens a new one for
@@ -38,7 +43,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 mod watch;
 
 use crate::options::ClientOptions;
-use watch::{Patience, UnansweredCount};
+use watch::UnansweredCount;
 
 /// Most unanswered requests on one lane.
 const PENDING_MAX: usize = 4096;
@@ -61,9 +66,12 @@ pub(crate) enum Lane {
 /// Why a connection did not deliver a request or its answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// The connection ended, or the node stopped sending. The request may have arrived.
+    /// The connection ended. The request may have arrived.
     #[error("the connection to node {node} ended: {reason}")]
     Lost { node: NodeId, reason: String },
+    /// The node stopped sending. The request may have arrived.
+    #[error("node {node} has sent nothing for {} ms", silence.as_millis())]
+    Silent { node: NodeId, silence: Duration },
     /// Too many requests are unanswered. The request was not sent.
     #[error("{PENDING_MAX} requests to node {node} are unanswered already")]
     Full { node: NodeId },
@@ -85,7 +93,16 @@ pub(crate) type FetchPermit = Option<OwnedSemaphorePermit>;
 /// permit, because the node still processes the request.
 struct AnswerWaiter {
     answer: oneshot::Sender<Result<AnswerFrame, LinkError>>,
+    /// Whether the client will not send the request again if its outcome is unknown.
+    is_only_attempt: bool,
     _permit: FetchPermit,
+}
+
+#[derive(Default)]
+struct AnswerWaiters {
+    by_correlation: BTreeMap<u64, AnswerWaiter>,
+    /// Why the lane takes no more requests.
+    refusal: Option<LinkError>,
 }
 
 /// Receives the answer.
@@ -93,8 +110,7 @@ pub(crate) type AnswerReceiver = oneshot::Receiver<Result<AnswerFrame, LinkError
 
 /// Unanswered requests of one lane.
 struct PendingRequests {
-    /// `Err` after the connection ended.
-    waiting: Mutex<Result<BTreeMap<u64, AnswerWaiter>, LinkError>>,
+    waiting: Mutex<AnswerWaiters>,
     /// Received bytes of answers.
     received_bytes: AtomicU64,
     owed: Arc<UnansweredCount>,
@@ -112,7 +128,6 @@ pub(crate) struct Link {
     pub(crate) welcome: Welcome,
     connection: quinn::Connection,
     lanes: [LaneState; 3],
-    owed: Arc<UnansweredCount>,
     next_correlation: AtomicU64,
     /// Permits for fetches. Fetches may wait at the node for a long time, so they use at most half
     /// of its request slots.
@@ -162,7 +177,7 @@ impl Link {
 
         let owed = Arc::new(UnansweredCount::default());
         let lane = |send, receive, received| {
-            let waiting = Mutex::new(Ok(BTreeMap::new()));
+            let waiting = Mutex::default();
             let received_bytes = AtomicU64::new(0);
             let pending = Arc::new(PendingRequests { waiting, received_bytes, owed: owed.clone() });
             let reader = Reader { node, connection: connection.clone(), pending: pending.clone() };
@@ -177,17 +192,11 @@ impl Link {
         let fetch = lane(send, receive, BytesMut::new());
         let lanes = [control, produce, fetch];
         let pending = lanes.each_ref().map(|lane| lane.pending.clone());
-        tokio::spawn(close_if_silent(node, connection.clone(), owed.clone(), pending, options.silence));
+        tokio::spawn(leave_if_silent(node, connection.clone(), owed.clone(), pending, options.silence));
 
         let slots = usize::try_from(welcome.limits.requests_max).unwrap_or(usize::MAX);
         let fetches = Arc::new(Semaphore::new((slots / 2).clamp(1, FETCHES_MAX)));
-        let next_correlation = AtomicU64::new(1);
-        Ok(Arc::new(Self { node, welcome, connection, lanes, owed, next_correlation, fetches }))
-    }
-
-    /// Keeps the connection through a short silence, as long as the result exists.
-    pub(crate) fn patience(&self) -> Patience {
-        Patience::new(&self.owed)
+        Ok(Arc::new(Self { node, welcome, connection, lanes, next_correlation: AtomicU64::new(1), fetches }))
     }
 
     /// Whether the connection can carry requests.
@@ -243,7 +252,9 @@ impl Link {
 
         let mut guard = lane.send.lock().await;
         let (answer, awaited) = oneshot::channel();
-        lane.pending.add(correlation, AnswerWaiter { answer, _permit: permit }, node)?;
+        // A batch has sequence numbers, with which its producer can repeat it.
+        let is_only_attempt = !request.is_repeatable() && !request.appends_batch();
+        lane.pending.add(correlation, AnswerWaiter { answer, is_only_attempt, _permit: permit }, node)?;
 
         let Some(mut send) = guard.take() else {
             self.close("a request was cancelled while it was sent");
@@ -266,42 +277,52 @@ impl Link {
 
 impl PendingRequests {
     fn add(&self, correlation: u64, waiting: AnswerWaiter, node: NodeId) -> Result<(), LinkError> {
-        let mut guard = self.waiting.lock();
-        let waiters = guard.as_mut().map_err(|lost| lost.clone())?;
-        if waiters.len() >= PENDING_MAX {
+        let mut waiters = self.waiting.lock();
+        if let Some(refusal) = &waiters.refusal {
+            return Err(refusal.clone());
+        }
+        if waiters.by_correlation.len() >= PENDING_MAX {
             return Err(LinkError::Full { node });
         }
-        waiters.insert(correlation, waiting);
+
+        waiters.by_correlation.insert(correlation, waiting);
         self.owed.more();
         Ok(())
     }
 
     fn take(&self, correlation: u64) -> Option<AnswerWaiter> {
-        let mut guard = self.waiting.lock();
-        let waiting = guard.as_mut().ok()?.remove(&correlation)?;
+        let waiting = self.waiting.lock().by_correlation.remove(&correlation)?;
         self.owed.fewer(1);
         Some(waiting)
     }
 
     fn is_open(&self) -> bool {
-        self.waiting.lock().is_ok()
+        self.waiting.lock().refusal.is_none()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting.lock().by_correlation.is_empty()
     }
 
     /// Fails all waiting requests with `error`, and all later ones with `later`.
     fn end(&self, error: &LinkError, later: LinkError) {
-        let mut guard = self.waiting.lock();
-        if let Ok(waiters) = std::mem::replace(&mut *guard, Err(later)) {
-            self.owed.fewer(waiters.len());
-            for waiter in waiters.into_values() {
-                // A cancelled caller no longer receives the error.
-                drop(waiter.answer.send(Err(error.clone())));
-            }
+        self.fail(|_| true, error, later);
+    }
+
+    /// As [`PendingRequests::end`], but only for the waiting requests that are `chosen`.
+    fn fail(&self, chosen: impl Fn(&AnswerWaiter) -> bool, error: &LinkError, later: LinkError) {
+        let mut waiters = self.waiting.lock();
+        waiters.refusal = Some(later);
+        for (_, waiter) in waiters.by_correlation.extract_if(.., |_, waiter| chosen(waiter)) {
+            self.owed.fewer(1);
+            // A cancelled caller no longer receives the error.
+            drop(waiter.answer.send(Err(error.clone())));
         }
     }
 }
 
-/// Tells the waiting callers why the connection ends, because QUIC would only say that this side has closed it.
-async fn close_if_silent(
+/// Once the node is silent, fails the requests that the client can repeat. Closes the connection unless others remain.
+async fn leave_if_silent(
     node: NodeId,
     connection: quinn::Connection,
     owed: Arc<UnansweredCount>,
@@ -312,12 +333,13 @@ async fn close_if_silent(
         return;
     }
 
-    let reason = format!("the node has sent nothing for {} ms", silence.as_millis());
-    let error = LinkError::Lost { node, reason };
-    for lane in lanes {
-        lane.end(&error, error.clone());
+    let error = LinkError::Silent { node, silence };
+    for lane in &lanes {
+        lane.fail(|waiter| !waiter.is_only_attempt, &error, error.clone());
     }
-    connection.close(2_u32.into(), b"the node sends nothing");
+    if lanes.iter().all(|lane| lane.is_empty()) {
+        connection.close(2_u32.into(), b"the node sends nothing");
+    }
 }
 
 /// Reads the answers of one lane until the connection ends.
@@ -383,6 +405,7 @@ async fn read_frame(
                 Frame::check_end(received).map_err(refused)?;
                 return Err(LinkError::Finished { node });
             }
+            // The text of this error does not have its cause.
             Err(quinn::ReadError::ConnectionLost(cause)) => {
                 return Err(LinkError::Lost { node, reason: cause.to_string() });
             }

@@ -25,8 +25,8 @@ const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 pub struct ClientOptions {
     /// Name of the client in the logs of the nodes.
     pub name: String,
-    /// The client treats a node as dead if it owes an answer and sends nothing for this long. While the node owes the
-    /// answer to a change that must not be repeated, such as the creation of a channel, `idle` applies instead.
+    /// The client treats a node as dead if it owes an answer and sends nothing for this long. A change that must not be
+    /// repeated, such as the creation of a channel, waits for `idle` instead, but at most for the 2 s that nodes allow.
     pub silence: Duration,
     /// Timeout for connecting to one node.
     pub connect_timeout: Duration,

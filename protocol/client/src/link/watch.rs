@@ -1,10 +1,5 @@
-//! A dead node closes no connection. So a node counts as dead if it owes an answer and sends no datagram for a short time.
-//!
-//! A node that only gets no processor time looks the same. That costs little if the client can ask another node. But if it
-//! must not repeat the request, the outcome would be unknown for no reason. So a [`Patience`] suspends the rule, and
-//! leaves the decision to the longer idle timeout of the connection.
+//! Detects dead nodes: a node is dead if it owes an answer and sends no datagram.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -18,24 +13,6 @@ const TICK: Duration = Duration::from_millis(25);
 pub(super) struct UnansweredCount {
     count: AtomicUsize,
     first: Notify,
-    /// The number of [`Patience`] values.
-    patient: AtomicUsize,
-}
-
-/// While it exists, a short silence does not end the connection.
-pub(crate) struct Patience(Arc<UnansweredCount>);
-
-impl Patience {
-    pub(super) fn new(owed: &Arc<UnansweredCount>) -> Self {
-        owed.patient.fetch_add(1, Ordering::Relaxed);
-        Self(Arc::clone(owed))
-    }
-}
-
-impl Drop for Patience {
-    fn drop(&mut self) {
-        self.0.patient.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 impl UnansweredCount {
@@ -52,14 +29,10 @@ impl UnansweredCount {
     fn any(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0
     }
-
-    fn is_patient(&self) -> bool {
-        self.patient.load(Ordering::Relaxed) > 0
-    }
 }
 
-/// Returns true once the node has sent nothing for `silence` while answers are outstanding, and false if the connection ends
-/// before. Counts in ticks.
+/// Returns true once the node has sent nothing for `silence` while answers are outstanding, and
+/// false if the connection ends before. Counts in ticks.
 pub(super) async fn falls_silent(
     connection: &quinn::Connection,
     owed: &UnansweredCount,
@@ -83,7 +56,7 @@ pub(super) async fn falls_silent(
 
         // On a slow network even the first answer takes one round trip. Ignore this if the round
         // trip is shorter than a tick.
-        if silent_for + TICK > silence + connection.rtt() && !owed.is_patient() {
+        if silent_for + TICK > silence + connection.rtt() {
             return true;
         }
     }

@@ -1,7 +1,6 @@
 //! Tests with slow networks, slow nodes and cancelled calls. None of them may be treated as a dead
 //! node.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +11,8 @@ use tokio::time::{Instant, timeout};
 use super::fake::LOG;
 use super::*;
 use crate::link::Lane;
+
+const MINUTE: Duration = Duration::from_secs(60);
 
 /// Regression test. On a slow network an answer took several seconds. The consumer timed out while
 /// bytes were arriving, sent the fetch again, and never made progress.
@@ -51,44 +52,57 @@ async fn a_batch_that_is_answered_late_is_sent_once() {
     assert_eq!((summary.records(), summary.retries()), (40, 0));
 }
 
+/// A client with a connection to node 0. Only a silence and `idle` can end its requests soon.
+async fn connected(cluster: &FakeCluster, idle: Duration) -> Client {
+    let options =
+        ClientOptions { idle, connect_timeout: MINUTE, request_timeout: MINUTE, ..ClientOptions::default() };
+    let client = Client::new(cluster.profile.clone(), options).unwrap();
+    client.cluster.link(NodeId(0), client.deadline()).await.unwrap();
+    client
+}
+
+/// Sends one request to node 0, and returns the text of the error if no answer comes.
+async fn ask_once(client: &Client, request: Request) -> Result<(), String> {
+    let answer =
+        client.cluster.call(NodeId(0), Lane::Control, &request, Bytes::new(), client.deadline()).await;
+    answer.map(drop).map_err(|error| error.to_string())
+}
+
+fn deletion() -> Request {
+    Request::DeleteChannel { name: CHANNEL.to_owned(), generation: None }
+}
+
 /// Regression test. A busy machine gave a node no processor time for 150 ms. The client closed the connection, and
 /// `cluster config set` ended with an unknown outcome, although the answer was about to come.
 #[tokio::test]
-async fn a_change_that_cannot_be_repeated_outlasts_a_pause_of_its_node() {
+async fn a_change_that_cannot_be_repeated_outlasts_a_pause_and_delays_no_other_request() {
     let cluster = FakeCluster::start().await;
-    let minute = Duration::from_secs(60);
-    let options = ClientOptions { idle: minute, request_timeout: minute, ..ClientOptions::default() };
-    let pause = 4 * options.silence;
-    let client = Client::new(cluster.profile.clone(), options).unwrap();
-    for node in 0..3 {
-        client.cluster.link(NodeId(node), client.deadline()).await.unwrap();
-    }
-
-    (0..3).for_each(|node| cluster.kill(node));
-    let new = NewChannel { name: CHANNEL.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-    let mut creating = pin!(client.admin().create_channel(new));
-    timeout(pause, &mut creating).await.unwrap_err();
-    (0..3).for_each(|node| cluster.revive(node));
-
-    // The node answers that the channel exists.
-    let error = creating.await.unwrap_err();
-    assert_eq!(error.outcome(), Outcome::NotCommitted, "{error}");
-}
-
-/// Regression test. Each end of a connection had the reason "connection lost", so nobody could tell a silent node from one
-/// that had closed the connection.
-#[tokio::test]
-async fn the_error_of_a_lost_connection_names_the_cause() {
-    let cluster = FakeCluster::start().await;
-    let client = client(&cluster);
-    client.cluster.link(NodeId(0), client.deadline()).await.unwrap();
+    let client = connected(&cluster, MINUTE).await;
     cluster.kill(0);
 
-    let request = Request::InitProducer;
-    let lost = client.cluster.call(NodeId(0), Lane::Control, &request, Bytes::new(), client.deadline()).await;
+    let other = async {
+        let lost = ask_once(&client, Request::InitProducer).await;
+        cluster.revive(0);
+        lost
+    };
+    let (change, other) = tokio::join!(biased; ask_once(&client, deletion()), other);
 
-    let reason = lost.unwrap_err().to_string();
-    assert!(reason.ends_with("the node has sent nothing for 150 ms"), "{reason}");
+    assert_eq!(other.unwrap_err(), "node 0 has sent nothing for 150 ms");
+    assert_eq!(change, Ok(()));
+    assert_eq!(ask_once(&client, Request::InitProducer).await, Ok(()));
+}
+
+/// Regression test. Each end of a connection had the reason "connection lost", so nobody could tell a dead node from one
+/// that had closed the connection.
+#[tokio::test]
+async fn a_change_at_a_dead_node_ends_with_the_idle_timeout_and_says_so() {
+    let cluster = FakeCluster::start().await;
+    let client = connected(&cluster, ClientOptions::default().idle).await;
+    cluster.kill(0);
+
+    let lost = ask_once(&client, deletion()).await;
+
+    assert_eq!(lost.unwrap_err(), "the connection to node 0 ended: timed out");
 }
 
 /// Regression test. Two partitions had the same slow leader and asked at once whether another node
