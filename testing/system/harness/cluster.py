@@ -157,18 +157,25 @@ class Cluster(Sandbox):
         """Waits for the balance. Returns how many partitions each node leads, and how many it stores.
 
         On a busy machine, even links over loopback can be poor. A raft group that waits for such links counts for the
-        node that the plan names.
+        node that the plan names. That may hold for a third of the nodes.
         """
         plan = self.json("cluster", "rebalance", "--wait", "--change-seconds", 2 * SECONDS_MAX)
         waits_for = {}
         for node, groups in re.findall(r"node (\d+) leads less .*\(raft groups: (.*)\)", "\n".join(plan["reasons"])):
             print(f"the raft groups {groups} wait for the links of node {node}")
             waits_for |= {int(group): int(node) for group in groups.split(", ")}
+        assert 3 * len({*waits_for.values()}) <= len(self.admin), plan["reasons"]
 
-        partitions = self.json("channel", "describe", channel)["partitions"]
+        partitions = until("the end of the removed replicas", lambda: self.partitions_at_rest(channel))
         led = [waits_for.get(one["group"], one["leader"]) for one in partitions]
         stored = [replica["node"] for one in partitions for replica in one["replicas"]]
         return [led.count(node) for node in self.admin], [stored.count(node) for node in self.admin]
+
+    def partitions_at_rest(self, channel):
+        """`None` while a node still reports a replica that has left its raft group. A node stops those one by one."""
+        found = self.json("channel", "describe", channel)
+        most = max(len(one["replicas"]) for one in found["partitions"])
+        return found["partitions"] if found["replication"] and most <= found["replication"]["replicas"] else None
 
     def settle(self):
         """Waits until the cluster has spread its leaders. Two clients fail a transaction if its leader moves."""
