@@ -305,7 +305,7 @@ pub fn replace_file(storage: &dyn Storage, path: &Path, bytes: &[u8]) -> io::Res
     let file = storage.open(&temporary, OpenMode::CreateNew)?;
     let written = file.write_at(Position::ZERO, &[bytes]).and_then(|()| file.sync());
     drop(file);
-    if written.as_ref().is_err_and(io_errors::is_full) {
+    if written.as_ref().is_err_and(is_full) {
         // The written part would occupy the last free space.
         drop(storage.remove(&temporary));
     }

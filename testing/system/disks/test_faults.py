@@ -6,6 +6,7 @@ none of their files. Then the cluster must heal, and keep the promise of `harnes
 
 import contextlib
 import os
+import re
 
 import pytest
 from confluent_kafka import KafkaError
@@ -315,7 +316,7 @@ def test_a_node_without_reserve_and_space_says_so_and_starts_once_there_is_space
 
     site.start_nodes(0)
     assert site.processes[0].wait(SECONDS_MAX) != 0
-    assert "No space left on device" in site.log(0).splitlines()[-1]
+    assert re.search("E0206 .*No space left on device", site.log(0))
 
     site.volumes[0].filler.unlink()
     site.volumes[0].remount()

@@ -191,7 +191,8 @@ fn recovery_uses_the_reserve_to_probe_a_bad_block_on_a_full_disk() {
     disk.spoil(&path, length - 1..length).unwrap();
     disk.drop_caches();
     disk.set_free_bytes(0);
-    disk.inject(Fault { written: WrittenPart::Nothing, ..Fault::next(Operation::Write, Failure::NoSpace) });
+    let probe = Fault::next(Operation::Write, Failure::NoSpace).on_path(".seg");
+    disk.inject(Fault { written: WrittenPart::Nothing, ..probe });
 
     open(&engine, Some(&state));
 

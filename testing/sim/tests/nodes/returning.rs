@@ -284,8 +284,8 @@ fn a_start_may_use_the_disk_reserve_for_the_votes() {
     });
 }
 
-/// Regression: a start did not release the reserve for the votes that it copies from the raft log. It also took an
-/// exhausted quota for a failure of the disk.
+/// Regression: a start did not release the reserve for the votes that it copies from the raft log. It also treated an
+/// exhausted disk quota as a failure of the disk.
 #[test]
 fn a_start_uses_the_reserve_if_its_votes_find_no_space() {
     for (failure, has_lost_votes) in [(Failure::NoSpace, true), (Failure::NoQuota, false)] {

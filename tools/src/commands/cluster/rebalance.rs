@@ -145,7 +145,7 @@ fn print(plan: &BalancePlan, dry_run: bool, output: &Output) {
 fn headline(plan: &BalancePlan) -> String {
     let steps = format!("{} step{}", plan.moves.len(), if plan.moves.len() == 1 { "" } else { "s" });
     let detail = match plan.state {
-        BalanceState::Balanced => Some("no move is needed".to_owned()),
+        BalanceState::Balanced => plan.reasons.is_empty().then(|| "no move is needed".to_owned()),
         BalanceState::Moving => Some(format!("{steps} left")),
         BalanceState::Settling => Some(format!("{steps} will begin soon")),
         BalanceState::Measuring => Some("some loads are unknown, so the plan may be incomplete".to_owned()),
