@@ -37,6 +37,7 @@ pub(crate) struct SentRecord {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Acknowledgement {
     pub(crate) offset: u64,
+    /// When the producer got it, or later if Kafka has [hidden](Ledger::reveal) the record.
     pub(crate) time: TimestampMs,
 }
 
@@ -82,6 +83,15 @@ impl Ledger {
     pub(crate) fn acknowledge(&mut self, times: Range<i64>, first: Acknowledgement) {
         for (offset, (_, sent)) in (first.offset..).zip(self.sent.range_mut(times)) {
             sent.acknowledged = Some(Acknowledgement { offset, ..first });
+        }
+    }
+
+    /// Kafka has hidden the records of `place` from the offset `from` on, and serves them since `time`. A mirror cannot know
+    /// of them earlier, also if its source fails right afterwards.
+    pub(crate) fn reveal(&mut self, place: Place, from: u64, time: TimestampMs) {
+        let of_place = self.sent.values_mut().filter(|sent| sent.place == place);
+        for hidden in of_place.filter_map(|sent| sent.acknowledged.as_mut()).filter(|at| at.offset >= from) {
+            hidden.time = hidden.time.max(time);
         }
     }
 

@@ -79,7 +79,7 @@ impl KafkaLog {
     }
 
     /// Kafka deletes nothing above it. So it passes each batch of which the real log has deleted a part.
-    pub(super) fn high_watermark(&self) -> i64 {
+    pub(crate) fn high_watermark(&self) -> i64 {
         let cut = self.batches.first().filter(|first| first.header().base_offset < self.start);
         let lowest = cut.map_or(self.start, end_of);
         self.stalled_at.map_or(self.end, |end| end.max(lowest).min(self.end))

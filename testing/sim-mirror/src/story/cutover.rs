@@ -62,7 +62,7 @@ impl Story<'_> {
         let release = async {
             self.time.pass(self.between(0, 4_000)).await;
             source.behaviour().holds_fetches = false;
-            if let Some(log) = stalled {
+            if let Some((_, log)) = stalled {
                 self.time.pass(self.between(0, 20_000)).await;
                 source.behaviour().log(log).resume_followers();
             }

@@ -150,9 +150,11 @@ impl Story<'_> {
         let is_kafka = source.shape.product != Product::Tidelog;
 
         if is_kafka && self.one_in(3) {
-            let log = self.stall_followers()?;
+            let (place, log) = self.stall_followers()?;
             self.time.pass(ms).await;
+            let hidden_from = source.behaviour().log(log).high_watermark().cast_unsigned();
             source.behaviour().log(log).resume_followers();
+            self.ledger.borrow_mut().reveal(place, hidden_from, source.processes.wall());
             return Some(());
         }
 
@@ -193,11 +195,12 @@ impl Story<'_> {
     }
 
     /// Kafka acknowledges the next records of a partition, but hides them until its followers resume.
-    pub(super) fn stall_followers(&self) -> Option<LogId> {
-        let (log, _) = self.home().leader(self.any_place(&[PLAIN])?)?;
+    pub(super) fn stall_followers(&self) -> Option<(Place, LogId)> {
+        let place = self.any_place(&[PLAIN])?;
+        let (log, _) = self.home().leader(place)?;
         self.home().behaviour().log(log).stall_followers();
         self.journal.note(CoverageEvent::StalledFollowers, &log);
-        Some(log)
+        Some((place, log))
     }
 
     /// Kafka elects a leader of the compacted topic, and moves it to another broker after `ms`.
