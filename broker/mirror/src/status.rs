@@ -38,7 +38,7 @@ const OBSERVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Most causes in one concern.
 const CAUSES_MAX: usize = 5;
 /// Clocks of the nodes may differ by so much. A later time of completeness is unknown.
-const AHEAD_MS_MAX: i64 = 10_000;
+pub(crate) const AHEAD_MS_MAX: i64 = 10_000;
 
 /// What a node remembers from one status to the next.
 #[derive(Debug, Default)]

@@ -26,6 +26,17 @@ fn the_same_seed_gives_the_same_run() {
     assert_eq!(play(1, None), report);
 }
 
+/// Regression: the clock of a node was ahead for a moment after its start. Its idle copies kept that time as the one up to which
+/// they were complete. So their lag was unknown, and each promotion was refused until that time had come.
+#[test]
+fn a_copy_is_promoted_soon_after_its_clock_was_ahead() {
+    let report = play(705, None);
+    assert_eq!(report.violation, None);
+    for event in [CoverageEvent::WrongClock, CoverageEvent::Promoted] {
+        assert!(report.events.counts[&event] > 0, "the seed no longer has {event:?}");
+    }
+}
+
 #[test]
 fn a_copy_halts_and_keeps_the_records_that_an_unclean_election_has_lost() {
     for product in [Product::Kafka, Product::OldKafka] {

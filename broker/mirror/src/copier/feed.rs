@@ -33,7 +33,7 @@ use tokio::sync::Notify;
 
 use super::Fault;
 use super::answer::{Answer, offset};
-use super::progress::ObservedEnd;
+use super::progress::{ObservedEnd, was_set_back};
 use super::session::{Change, Session, Target, Ticket};
 use super::upstream::UpstreamContext;
 use crate::source::{Connection, Metadata, SourceError};
@@ -135,6 +135,8 @@ struct State {
     wait_ms: i32,
     /// When the feed sent the last fetch whose response had all changes.
     heard_at: TimestampMs,
+    /// When the feed sent the last fetch of its session.
+    asked_at: TimestampMs,
     closed: Option<EndReason>,
 }
 
@@ -191,6 +193,17 @@ impl Slot {
 }
 
 impl State {
+    /// Notes the time of a fetch. An idle partition is in no response, so it would keep the time of a clock that was ahead.
+    fn note_fetch(&mut self, at: TimestampMs) {
+        if was_set_back(self.asked_at, at) {
+            self.heard_at = self.heard_at.min(at);
+            for seen in self.slots.values_mut().filter_map(|slot| slot.seen.as_mut()) {
+                seen.at = seen.at.min(at);
+            }
+        }
+        self.asked_at = at;
+    }
+
     fn end(&mut self, ticket: Ticket, ended: EndReason) {
         let Some(slot) = self.slots.get_mut(&ticket) else { return };
         slot.enter(Phase::Ended(ended), self.heard_at);
@@ -436,6 +449,7 @@ impl Feed {
         request: FetchRequest,
     ) -> Result<(), SourceError> {
         let at = shared.mirrors.handle.append_time();
+        self.state.lock().note_fetch(at);
         let is_incremental = !session.is_new();
         let response = shared.wait_for_broker(Box::pin(connection.ask(request))).await?;
         let FetchResponse { error_code, throttle_time_ms, .. } = response;

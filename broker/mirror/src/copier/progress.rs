@@ -17,6 +17,12 @@ use tidelog_wire::ids::{Offset, TimestampMs};
 
 use super::Fault;
 use super::feed::Subscription;
+use crate::status::AHEAD_MS_MAX;
+
+/// Whether the clock was set back between the readings `earlier` and `later`. Then `earlier` may be a time that has not come.
+pub(super) fn was_set_back(earlier: TimestampMs, later: TimestampMs) -> bool {
+    earlier.get().saturating_sub(later.get()) > AHEAD_MS_MAX
+}
 
 /// What the leader of a log knows beyond the stored facts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,7 +61,8 @@ impl TrackerState {
     fn see(&mut self, seen: ObservedEnd) {
         self.progress.source_end = self.progress.source_end.max(Some(seen.end));
         if seen.end <= self.end {
-            self.progress.complete_at = self.progress.complete_at.max(Some(seen.at));
+            let known = self.progress.complete_at.filter(|known| !was_set_back(*known, seen.at));
+            self.progress.complete_at = known.max(Some(seen.at));
         } else {
             self.goal.get_or_insert(seen);
         }
@@ -87,5 +94,24 @@ impl Tracker {
 
     pub(super) fn set_fault(&self, fault: Option<&Fault>) {
         self.0.lock().progress.error = fault.map(ErrorText::of);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a copy kept the time of a clock that had been ten minutes ahead.
+    #[test]
+    fn a_copy_forgets_a_time_that_is_far_ahead_of_a_later_reading() {
+        let tracker = Tracker::default();
+        let complete_after = |ms| {
+            let seen = ObservedEnd { end: Offset(3), at: TimestampMs(ms) };
+            tracker.note(Offset(3), Some(seen)).map(TimestampMs::get)
+        };
+
+        assert_eq!(complete_after(600_000), Some(600_000));
+        assert_eq!(complete_after(2_000), Some(2_000));
+        assert_eq!(complete_after(1_000), Some(2_000), "an answer that is only late takes nothing back");
     }
 }
