@@ -17,7 +17,8 @@
 //! A node that only gets no processor time is silent too. That costs little if the client can send
 //! the request again. But the outcome of a request that must not be repeated, such as the creation
 //! of a channel, would be unknown for no reason. So such a request waits until the idle timeout of
-//! QUIC. All other requests fail at once, and new ones use another connection.
+//! QUIC. All other requests that were written fail at once, and new ones use another connection.
+//! Only a caller whose write waits for a full window also waits for that timeout.
 //!
 //! A stopping node finishes its half of each lane: it accepts no more requests there, but answers
 //! may still arrive on other lanes. The client keeps that connection, and opens a new one for

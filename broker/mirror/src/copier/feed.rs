@@ -135,8 +135,8 @@ struct State {
     wait_ms: i32,
     /// When the feed sent the last fetch whose response had all changes.
     heard_at: TimestampMs,
-    /// When the feed sent the last fetch of its session.
-    asked_at: TimestampMs,
+    /// When the feed sent the last fetch of its session, by the time of the cluster and by the monotonic clock.
+    last_fetch: (TimestampMs, Duration),
     closed: Option<EndReason>,
 }
 
@@ -193,15 +193,20 @@ impl Slot {
 }
 
 impl State {
-    /// Notes the time of a fetch. An idle partition is in no response, so it would keep the time of a clock that was ahead.
-    fn note_fetch(&mut self, at: TimestampMs) {
-        if was_set_back(self.asked_at, at) {
-            self.heard_at = self.heard_at.min(at);
-            for seen in self.slots.values_mut().filter_map(|slot| slot.seen.as_mut()) {
-                seen.at = seen.at.min(at);
-            }
+    /// Notes a fetch at the time `at`, and at `now` of the monotonic clock. An idle partition is in no response, so it would keep
+    /// the time of a clock that was ahead. Such times go back by the size of the jump, and so keep their age.
+    fn note_fetch(&mut self, at: TimestampMs, now: Duration) {
+        let (last_at, last_now) = std::mem::replace(&mut self.last_fetch, (at, now));
+        if !was_set_back(last_at, at) {
+            return;
         }
-        self.asked_at = at;
+
+        let elapsed_ms = i64::try_from(now.saturating_sub(last_now).as_millis()).unwrap_or(i64::MAX);
+        let jump_ms = last_at.get().saturating_add(elapsed_ms).saturating_sub(at.get());
+        let observed = self.slots.values_mut().filter_map(|slot| Some(&mut slot.seen.as_mut()?.at));
+        for time in observed.chain([&mut self.heard_at]).filter(|time| **time > at) {
+            *time = TimestampMs(time.get().saturating_sub(jump_ms));
+        }
     }
 
     fn end(&mut self, ticket: Ticket, ended: EndReason) {
@@ -449,7 +454,7 @@ impl Feed {
         request: FetchRequest,
     ) -> Result<(), SourceError> {
         let at = shared.mirrors.handle.append_time();
-        self.state.lock().note_fetch(at);
+        self.state.lock().note_fetch(at, shared.mirrors.effects().now());
         let is_incremental = !session.is_new();
         let response = shared.wait_for_broker(Box::pin(connection.ask(request))).await?;
         let FetchResponse { error_code, throttle_time_ms, .. } = response;
@@ -582,4 +587,20 @@ async fn list_offsets(
         }
     });
     Ok(results.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_of_a_clock_that_was_ahead_keeps_its_age() {
+        let mut state = State::default();
+        state.note_fetch(TimestampMs(601_000), Duration::from_secs(1));
+        state.heard_at = TimestampMs(601_000);
+
+        state.note_fetch(TimestampMs(9_000), Duration::from_secs(9));
+
+        assert_eq!(state.heard_at, TimestampMs(1_000));
+    }
 }

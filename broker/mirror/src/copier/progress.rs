@@ -10,6 +10,7 @@
 //! to 12:00:00, even if the source is at 600 by then.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tidelog_wire::codes::ErrorText;
@@ -22,6 +23,19 @@ use crate::status::AHEAD_MS_MAX;
 /// Whether the clock was set back between the readings `earlier` and `later`. Then `earlier` may be a time that has not come.
 pub(super) fn was_set_back(earlier: TimestampMs, later: TimestampMs) -> bool {
     earlier.get().saturating_sub(later.get()) > AHEAD_MS_MAX
+}
+
+/// Whether the `known` time of completeness should replace the `stored` one. A failover would believe a stored time that has
+/// not come, and state too small a loss.
+pub(super) fn is_outdated(
+    stored: Option<TimestampMs>,
+    known: Option<TimestampMs>,
+    interval: Duration,
+) -> bool {
+    let Some(known) = known else { return false };
+    let stored = stored.unwrap_or_default();
+    let gain_ms = known.get().saturating_sub(stored.get()).max(0);
+    Duration::from_millis(gain_ms.unsigned_abs()) > interval / 2 || was_set_back(stored, known)
 }
 
 /// What the leader of a log knows beyond the stored facts.
@@ -113,5 +127,18 @@ mod tests {
         assert_eq!(complete_after(600_000), Some(600_000));
         assert_eq!(complete_after(2_000), Some(2_000));
         assert_eq!(complete_after(1_000), Some(2_000), "an answer that is only late takes nothing back");
+    }
+
+    /// Regression: an idle log kept such a time in its raft group, because only a later time was stored.
+    #[test]
+    fn a_stored_time_far_ahead_is_replaced() {
+        let replaces = |stored, known| {
+            is_outdated(Some(TimestampMs(stored)), Some(TimestampMs(known)), Duration::from_secs(60))
+        };
+
+        assert!(replaces(600_000, 2_000));
+        assert!(replaces(2_000, 40_000));
+        assert!(!replaces(2_000, 1_000));
+        assert!(!replaces(2_000, 3_000));
     }
 }

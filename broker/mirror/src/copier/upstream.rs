@@ -25,6 +25,7 @@ use tidelog_wire::lengths::{narrow, wide};
 use tokio::sync::{Notify, watch};
 
 use super::feed::{Feed, NextFetch};
+use super::progress::is_outdated;
 use super::{Fault, Progress, Task};
 use crate::Mirrors;
 use crate::source::{Client, Metadata, SourceError};
@@ -359,14 +360,9 @@ impl Upstream {
         for &(group, log) in &duties.logs {
             let stored = mirrors.handle.readers().mirror_marks(log).filter(|stored| stored.halt.is_none());
             let Some((stored, known)) = stored.zip(mirrors.copier.progress(log)) else { continue };
-            let gain = known
-                .complete_at
-                .unwrap_or_default()
-                .get()
-                .saturating_sub(stored.complete_at.unwrap_or_default().get());
-            let is_newer = Duration::from_millis(gain.max(0).unsigned_abs()) > duties.note_interval / 2;
+            let has_other_time = is_outdated(stored.complete_at, known.complete_at, duties.note_interval);
 
-            if is_newer || known.source_end > Some(stored.source_end) {
+            if has_other_time || known.source_end > Some(stored.source_end) {
                 let notes = notes_of(log, &known);
                 match entries
                     .last_mut()
