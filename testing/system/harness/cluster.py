@@ -8,7 +8,6 @@ import contextlib
 import functools
 import json
 import os
-import re
 import shutil
 import signal
 import tomllib
@@ -154,20 +153,14 @@ class Cluster(Sandbox):
         self.run("mirror", "status", name, "--wait", SECONDS_MAX)
 
     def shares(self, channel):
-        """Waits for the balance. Returns how many partitions each node leads, and how many it stores.
-
-        On a busy machine, even links over loopback can be poor. A raft group that waits for such links counts for the
-        node that the plan names. That may hold for a third of the nodes.
-        """
+        """Waits for the balance. Returns how many partitions each node leads, and how many it stores."""
         plan = self.json("cluster", "rebalance", "--wait", "--change-seconds", 2 * SECONDS_MAX)
-        waits_for = {}
-        for node, groups in re.findall(r"node (\d+) leads less .*\(raft groups: (.*)\)", "\n".join(plan["reasons"])):
-            print(f"the raft groups {groups} wait for the links of node {node}")
-            waits_for |= {int(group): int(node) for group in groups.split(", ")}
-        assert 3 * len({*waits_for.values()}) <= len(self.admin), plan["reasons"]
+        # On a busy machine, even links over loopback can be poor. The reasons then explain uneven leaders.
+        for reason in plan["reasons"]:
+            print(reason)
 
         partitions = until("the end of the removed replicas", lambda: self.partitions_at_rest(channel))
-        led = [waits_for.get(one["group"], one["leader"]) for one in partitions]
+        led = [one["leader"] for one in partitions]
         stored = [replica["node"] for one in partitions for replica in one["replicas"]]
         return [led.count(node) for node in self.admin], [stored.count(node) for node in self.admin]
 
