@@ -29,7 +29,7 @@ use tidelog_messages::protocol::{
 use tidelog_state::channels::Channel;
 use tidelog_state::machine::Catalogue;
 use tidelog_state::mirrors::{GAP_MAX, Link, Mirror, MirrorChange, PromotedChannel};
-use tidelog_wire::ids::{GroupId, LogId, Offset, Partition};
+use tidelog_wire::ids::{GroupId, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::lengths::wide;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -38,7 +38,7 @@ use crate::error::{MirrorError, place};
 use crate::lifecycle::{self, MirrorResult, check_patterns, is_selected, next_epoch_base};
 use crate::service::named;
 use crate::source::{Bound, Client, Metadata, SourceError, TopicPartition};
-use crate::status::{CONFIRMED_MS_MAX, Survey, lag_of};
+use crate::status::{AHEAD_MS_MAX, CONFIRMED_MS_MAX, Survey, lag_of};
 use crate::sync::problem::Problem;
 use crate::sync::visibility;
 use crate::{Mirrors, sync};
@@ -116,8 +116,11 @@ pub const DEPOSED_MS_MAX: i64 = 30_000;
 /// A promotion as operators see it. The loss of a failover includes what such a successor may have taken.
 pub(crate) fn stated(mut promotion: Promotion) -> Promotion {
     if promotion.kind == PromotionKind::Failover {
-        for time in promotion.logs.iter_mut().filter_map(|log| log.complete_at.as_mut()) {
-            time.0 = time.0.saturating_sub(DEPOSED_MS_MAX);
+        // A later time is from before a correction of all clocks, and says nothing.
+        let latest = promotion.time.get().saturating_add(AHEAD_MS_MAX);
+        for log in &mut promotion.logs {
+            let known = log.complete_at.map(TimestampMs::get).filter(|ms| *ms <= latest);
+            log.complete_at = known.map(|ms| TimestampMs(ms.saturating_sub(DEPOSED_MS_MAX)));
         }
     }
     promotion
@@ -419,5 +422,23 @@ fn left_behind(
         None => {
             (0..own).contains(&fetched.last_stable_offset).then_some(MirrorError::OpenTransaction { place })
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: all clocks were ahead, and were corrected after the source was lost. The failover then stated that nothing was
+    /// lost up to a time that had not come.
+    #[test]
+    fn a_failover_states_no_time_that_has_not_come() {
+        let log = |ms| PromotedLog { complete_at: Some(TimestampMs(ms)), ..PromotedLog::default() };
+        let logs = vec![log(99_000), log(700_000)];
+        let failover = Promotion { kind: PromotionKind::Failover, time: TimestampMs(100_000), gap: 0, logs };
+
+        let times: Vec<_> = stated(failover).logs.iter().map(|log| log.complete_at).collect();
+
+        assert_eq!(times, [Some(TimestampMs(69_000)), None]);
     }
 }

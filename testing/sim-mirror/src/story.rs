@@ -125,7 +125,8 @@ pub(crate) struct Story<'a> {
     is_rewritten: Cell<bool>,
     /// Kafka has moved [`KEYS`] to another broker, so its copy may be unproven.
     was_reassigned: Cell<bool>,
-    had_wrong_clock: Cell<bool>,
+    /// A single node has no other clock to compare its own with. Its time was ahead by at most so many ms.
+    believed_ahead_ms: Cell<i64>,
     had_damage: Cell<bool>,
     producers: Activity,
     transactors: Activity,
@@ -164,7 +165,7 @@ impl<'a> Story<'a> {
             loses_answers: Cell::new(false),
             is_rewritten: Cell::new(false),
             was_reassigned: Cell::new(false),
-            had_wrong_clock: Cell::new(false),
+            believed_ahead_ms: Cell::new(0),
             had_damage: Cell::new(false),
             producers: Activity::default(),
             transactors: Activity::default(),

@@ -134,7 +134,7 @@ struct State {
     alone: BTreeSet<Ticket>,
     wait_ms: i32,
     /// When the feed sent the last fetch whose response had all changes.
-    heard_at: TimestampMs,
+    heard_at: Option<TimestampMs>,
     /// When the feed sent the last fetch of its session, by the time of the cluster and by the monotonic clock.
     last_fetch: (TimestampMs, Duration),
     closed: Option<EndReason>,
@@ -178,13 +178,13 @@ impl Slot {
         }
     }
 
-    fn seen(&self, heard_at: TimestampMs) -> Option<ObservedEnd> {
+    fn seen(&self, heard_at: Option<TimestampMs>) -> Option<ObservedEnd> {
         let is_heard = matches!(self.phase, Phase::Heard);
         self.seen.map(|seen| if is_heard { ObservedEnd { at: seen.at.max(heard_at), ..seen } } else { seen })
     }
 
     /// An ended subscription stays so.
-    fn enter(&mut self, phase: Phase, heard_at: TimestampMs) {
+    fn enter(&mut self, phase: Phase, heard_at: Option<TimestampMs>) {
         if !matches!(self.phase, Phase::Ended(_)) {
             self.seen = self.seen(heard_at);
             self.phase = phase;
@@ -203,8 +203,8 @@ impl State {
 
         let elapsed_ms = i64::try_from(now.saturating_sub(last_now).as_millis()).unwrap_or(i64::MAX);
         let jump_ms = last_at.get().saturating_add(elapsed_ms).saturating_sub(at.get());
-        let observed = self.slots.values_mut().filter_map(|slot| Some(&mut slot.seen.as_mut()?.at));
-        for time in observed.chain([&mut self.heard_at]).filter(|time| **time > at) {
+        let observed = self.slots.values_mut().filter_map(|slot| slot.seen.as_mut()?.at.as_mut());
+        for time in observed.chain(&mut self.heard_at).filter(|time| **time > at) {
             *time = TimestampMs(time.get().saturating_sub(jump_ms));
         }
     }
@@ -251,7 +251,13 @@ impl State {
         Some(FetchRequest { max_wait_ms, ..request })
     }
 
-    fn deliver(&mut self, ticket: Ticket, answer: Answer, at: TimestampMs, memory: Arc<MemoryCharge>) {
+    fn deliver(
+        &mut self,
+        ticket: Ticket,
+        answer: Answer,
+        at: Option<TimestampMs>,
+        memory: Arc<MemoryCharge>,
+    ) {
         let Some(slot) = self.slots.get_mut(&ticket) else { return };
         if matches!(slot.phase, Phase::Ended(_)) {
             return;
@@ -453,8 +459,12 @@ impl Feed {
         session: &mut Session,
         request: FetchRequest,
     ) -> Result<(), SourceError> {
-        let at = shared.mirrors.handle.append_time();
-        self.state.lock().note_fetch(at, shared.mirrors.effects().now());
+        // Only a time that has certainly come. With one that is ahead, a failover would state too small a loss.
+        let at = shared.mirrors.handle.cluster_time();
+        if let Some(at) = at {
+            self.state.lock().note_fetch(at, shared.mirrors.effects().now());
+        }
+
         let is_incremental = !session.is_new();
         let response = shared.wait_for_broker(Box::pin(connection.ask(request))).await?;
         let FetchResponse { error_code, throttle_time_ms, .. } = response;
@@ -484,7 +494,7 @@ impl Feed {
     fn hand_out(
         &self,
         answers: Vec<(Ticket, PartitionData)>,
-        at: TimestampMs,
+        at: Option<TimestampMs>,
         bytes: usize,
     ) -> Vec<(Ticket, NextFetch)> {
         let memory = self.hold(bytes);
@@ -597,10 +607,10 @@ mod tests {
     fn a_time_of_a_clock_that_was_ahead_keeps_its_age() {
         let mut state = State::default();
         state.note_fetch(TimestampMs(601_000), Duration::from_secs(1));
-        state.heard_at = TimestampMs(601_000);
+        state.heard_at = Some(TimestampMs(601_000));
 
         state.note_fetch(TimestampMs(9_000), Duration::from_secs(9));
 
-        assert_eq!(state.heard_at, TimestampMs(1_000));
+        assert_eq!(state.heard_at, Some(TimestampMs(1_000)));
     }
 }

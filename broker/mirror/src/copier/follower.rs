@@ -397,15 +397,22 @@ impl Follower {
 
     /// The deadline of compaction counts from the first `entry` that keeps no earlier record. If its answer was asked for long
     /// ago, an entry without batches takes its place. The next attempt then fetches only after that time.
-    async fn check_first_answer(&self, entry: SourceFetch, asked_at: TimestampMs) -> Result<(), Fault> {
+    async fn check_first_answer(
+        &self,
+        entry: SourceFetch,
+        asked_at: Option<TimestampMs>,
+    ) -> Result<(), Fault> {
         let handle = &self.mirrors().handle;
         let SourceFetch { end, chain, start, .. } = entry;
-        let age = handle.append_time().get().abs_diff(asked_at.get());
-        if age <= self.compaction().1 / 4 || handle.log_start(self.log).max(Some(start)) < Some(end) {
+        let age = asked_at.map(|at| handle.append_time().get().abs_diff(at.get()));
+        let is_fresh = age.is_some_and(|age| age <= self.compaction().1 / 4);
+        if is_fresh || handle.log_start(self.log).max(Some(start)) < Some(end) {
             return Ok(());
         }
         self.propose(SourceFetch { end, chain, start, ..SourceFetch::default() }, &Answer::default()).await?;
-        Err(Fault::not_stored(format!("the first answer is {age} ms old")))
+
+        let age = age.map_or_else(|| "of unknown age".to_owned(), |age| format!("{age} ms old"));
+        Err(Fault::not_stored(format!("the first answer is {age}")))
     }
 
     /// Continues the copy, which ends at `end`. Returns its new end.
@@ -429,7 +436,7 @@ impl Follower {
             Box::pin(self.check_first_answer(entry, seen.at)).await?;
         }
 
-        let next = self.propose(SourceFetch { complete_at: Some(seen.at), ..entry }, answer).await?;
+        let next = self.propose(SourceFetch { complete_at: seen.at, ..entry }, answer).await?;
         if entry.start > end && (end > Offset::ZERO || marks.complete_at.is_some()) {
             let handle = &self.mirrors().handle;
             let name = &self.upstream.shared.name;

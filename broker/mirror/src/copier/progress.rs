@@ -53,7 +53,8 @@ pub struct Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ObservedEnd {
     pub(super) end: Offset,
-    pub(super) at: TimestampMs,
+    /// `None` if the node did not know the time of its cluster yet.
+    pub(super) at: Option<TimestampMs>,
 }
 
 /// The progress of one log.
@@ -74,9 +75,12 @@ struct TrackerState {
 impl TrackerState {
     fn see(&mut self, seen: ObservedEnd) {
         self.progress.source_end = self.progress.source_end.max(Some(seen.end));
+        let is_ahead = |time: TimestampMs| seen.at.is_some_and(|at| was_set_back(time, at));
+        self.progress.complete_at.take_if(|known| is_ahead(*known));
+        self.goal.take_if(|goal| goal.at.is_some_and(is_ahead));
+
         if seen.end <= self.end {
-            let known = self.progress.complete_at.filter(|known| !was_set_back(*known, seen.at));
-            self.progress.complete_at = known.max(Some(seen.at));
+            self.progress.complete_at = self.progress.complete_at.max(seen.at);
         } else {
             self.goal.get_or_insert(seen);
         }
@@ -120,13 +124,26 @@ mod tests {
     fn a_copy_forgets_a_time_that_is_far_ahead_of_a_later_reading() {
         let tracker = Tracker::default();
         let complete_after = |ms| {
-            let seen = ObservedEnd { end: Offset(3), at: TimestampMs(ms) };
+            let seen = ObservedEnd { end: Offset(3), at: Some(TimestampMs(ms)) };
             tracker.note(Offset(3), Some(seen)).map(TimestampMs::get)
         };
 
         assert_eq!(complete_after(600_000), Some(600_000));
         assert_eq!(complete_after(2_000), Some(2_000));
         assert_eq!(complete_after(1_000), Some(2_000), "an answer that is only late takes nothing back");
+    }
+
+    /// Regression: a copy that was catching up took the time of the wrong clock when it reached the end that it had seen then.
+    #[test]
+    fn a_copy_that_catches_up_forgets_such_a_time_too() {
+        let tracker = Tracker::default();
+        let seen = |end, ms| Some(ObservedEnd { end: Offset(end), at: Some(TimestampMs(ms)) });
+        tracker.note(Offset(100), seen(100, 599_000));
+        tracker.note(Offset(100), seen(500, 600_000));
+
+        assert_eq!(tracker.note(Offset(200), seen(700, 2_000)), None);
+        assert_eq!(tracker.note(Offset(500), None), None);
+        assert_eq!(tracker.note(Offset(700), None), Some(TimestampMs(2_000)));
     }
 
     /// Regression: an idle log kept such a time in its raft group, because only a later time was stored.

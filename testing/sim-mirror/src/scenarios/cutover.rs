@@ -1,5 +1,7 @@
 //! Promotion, failover, the watch of the source, and the ways back.
 
+use std::sync::atomic::Ordering;
+
 use tidelog_engine::storage::sim_disk::{self, Crash, Failure, Fault, Recurrence};
 use tidelog_messages::access::{Acl, Operation, Principal, ResourceKind};
 use tidelog_messages::protocol::{
@@ -112,6 +114,32 @@ fn the_nodes_finish_a_promotion_after_a_crash_and_the_way_back_raises_no_alarm()
             assert_eq!(time.until("the source is watched", looked).await.concerns, []);
         },
     );
+}
+
+/// Regression: a node that had just started copied records before it knew the time of its cluster. The copy stored the time of the
+/// node's clock. If that was ahead, and the source was lost then, a failover stated too small a loss.
+#[test]
+fn a_copy_stores_no_time_until_its_node_knows_that_of_the_cluster() {
+    // The first fetch is that early in about one start of three.
+    for seed in 1..=12 {
+        World::new(seed, Shape::SINGLE, Shape::SINGLE).play(async |World { old, new, .. }| {
+            mirror_orders(old, new).await;
+            let log = new.read(ORDERS).await.log;
+            new.kill(0, Crash::ProcessOnly);
+            old.append(ORDERS, 1).await;
+
+            new.machine(0, |node| node.ahead_ms.store(600_000, Ordering::Relaxed));
+            new.start(0);
+
+            while new.server(0).is_none_or(|server| server.handle.cluster_time().is_none()) {
+                let marks = new.server(0).and_then(|server| server.handle.readers().mirror_marks(log));
+                let stored = marks.and_then(|marks| marks.complete_at);
+                assert!(stored <= Some(new.processes.wall()), "seed {seed}: {stored:?} has not come");
+                new.time.pass(1).await;
+            }
+            new.catch_up(ORDERS).await;
+        });
+    }
 }
 
 #[test]

@@ -172,9 +172,9 @@ impl Story<'_> {
     /// Takes from the ledger what a failover has stated as lost. All else must be in the copy.
     fn accept_loss(&self, place: Place, stated: &PromotedLog, copy: &Contents) {
         // The stated time has a margin for deposed leaders. It must not hide other mistakes.
-        let slack_ms =
-            if self.home().shape.nodes > 1 { STALE_MS } else { 0 } - tidelog_mirror::DEPOSED_MS_MAX;
-        let complete_at = stated.complete_at.filter(|_| !self.had_wrong_clock.get());
+        let stale_ms = if self.home().shape.nodes > 1 { STALE_MS } else { 0 };
+        let slack_ms = stale_ms + self.believed_ahead_ms.get() - tidelog_mirror::DEPOSED_MS_MAX;
+        let complete_at = stated.complete_at;
         for sent in self.ledger.borrow_mut().sent.values_mut().filter(|sent| sent.place == place) {
             let Some(at) = sent.acknowledged else { continue };
             if Some(Offset(at.offset)) >= stated.end {

@@ -68,9 +68,9 @@ impl Story<'_> {
             // No mirror can know that its source removes tombstones too early.
             7 if cluster.name != self.home().name || !self.settings.has_short_deadline => {
                 let ahead_ms = self.pick(&[-600_000, -8_000, 8_000, 600_000])?;
-                self.had_wrong_clock.set(true);
                 cluster.machine(node, |node| node.ahead_ms.store(ahead_ms, Ordering::Relaxed));
                 lasts(CoverageEvent::WrongClock).await;
+                self.note_believed_clock(cluster);
                 cluster.machine(node, |node| node.ahead_ms.store(0, Ordering::Relaxed));
             }
             8 => self.split(cluster).await?,
@@ -78,6 +78,14 @@ impl Story<'_> {
             _ => self.change_leader(cluster, NodeId(node)).await?,
         }
         Some(())
+    }
+
+    /// Notes by how much a cluster of one node has followed its clock ahead.
+    fn note_believed_clock(&self, cluster: &Cluster) {
+        let single = cluster.server(0).filter(|_| cluster.shape.nodes == 1);
+        let Some(time) = single.and_then(|server| server.handle.cluster_time()) else { return };
+        let ahead_ms = time.get() - cluster.processes.wall().get();
+        self.believed_ahead_ms.update(|before| before.max(ahead_ms));
     }
 
     async fn change_leader(&self, cluster: &Cluster, to: NodeId) -> Option<()> {
