@@ -229,7 +229,11 @@ impl Replicas {
                 let last = held.log.span.map_or(RaftIndex::ZERO, |span| span.last);
                 return Err(ReplicaError::Outdated { group, snapshot: staged.snapshot.index, last });
             }
-            self.snapshots.run(move |snapshots| async move { snapshots.put_repair(&staged).await }).await
+
+            let catalogue = Arc::clone(&self.published.catalogue.borrow());
+            self.snapshots
+                .run(move |snapshots| async move { snapshots.put_repair(&staged, &catalogue).await })
+                .await
         };
 
         if let Err(reason) = put.await {

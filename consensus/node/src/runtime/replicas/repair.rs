@@ -66,7 +66,7 @@ impl Repairs {
         }
 
         self.task.take_if(|task| !is_running(task));
-        let scrubbed = self.scrubs.collect(now, readers);
+        let scrubbed = self.scrubs.collect(now, catalogue, readers);
         if !scrubbed && now < self.again_at {
             return;
         }
@@ -75,7 +75,7 @@ impl Repairs {
         let mut damaged = damaged_here(catalogue, readers);
         self.unreadable =
             if damaged.is_empty() { BTreeSet::new() } else { damaged_groups(readers, catalogue) };
-        self.scrubs.begin(executor, now, damaged.values().flatten(), readers, replicas);
+        self.scrubs.begin(executor, now, damaged.values().flatten(), catalogue, readers, replicas);
         if self.task.is_some() {
             return;
         }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::log::{BadRange, VerifiedPiece};
-use tidelog_state::machine::LogReaders;
+use tidelog_state::machine::{Catalogue, LogReaders};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::lengths::wide;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -84,13 +84,19 @@ pub(super) struct Scrubs {
 
 impl Scrubs {
     /// Records the result of a scrub that has ended. Returns whether there was one.
-    pub(in crate::runtime) fn collect(&mut self, now: Duration, readers: &LogReaders) -> bool {
+    pub(in crate::runtime) fn collect(
+        &mut self,
+        now: Duration,
+        catalogue: &Catalogue,
+        readers: &LogReaders,
+    ) -> bool {
         let Some(task) = &mut self.task else { return false };
         match task.try_recv() {
             Err(TryRecvError::Empty) => return false,
             Ok((log, true)) => {
                 let found = readers.reader(log).map(|reader| reader.file_damage()).unwrap_or_default();
-                tracing::info!(%log, damaged_ranges = found.len(), "verified the whole log");
+                let channel = catalogue.name_of(log.generation);
+                tracing::info!(%log, channel, damaged_ranges = found.len(), "verified the whole log");
                 self.logs.insert(log, Scrub::Done { at: now, found });
             }
             Ok((log, false)) => drop(self.logs.remove(&log)),
@@ -111,6 +117,7 @@ impl Scrubs {
         executor: &dyn Executor,
         now: Duration,
         damaged: impl Iterator<Item = &'a (LogId, Range<Offset>)>,
+        catalogue: &Catalogue,
         readers: &LogReaders,
         replicas: &Arc<Mutex<Replicas>>,
     ) {
@@ -124,7 +131,8 @@ impl Scrubs {
         let log = *log;
         let readers = readers.clone();
         let replicas = Arc::clone(replicas);
-        tracing::info!(%log, "the log is damaged; verifying all of it");
+        let channel = catalogue.name_of(log.generation);
+        tracing::info!(%log, channel, "the log is damaged; verifying all of it");
         self.task = Some(executor.start(async move {
             name_task("scrubbing", Pace::OnDemand);
             let (snapshots, turn) = {

@@ -26,6 +26,7 @@ use tidelog_consensus::core::{Input, MANIFEST_BYTES_MAX, SnapshotFetch};
 use tidelog_consensus::snapshot::{Manifest, SnapshotError, SnapshotPart, SnapshotRequest, digest, repair};
 use tidelog_consensus::transport::{Network, TransportError};
 use tidelog_engine::replica::{EntryId, Pin};
+use tidelog_state::machine::Catalogue;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::Mutex;
 
@@ -169,7 +170,11 @@ impl SnapshotManager {
 
     /// Installs the staged files. The group's state machine must be closed, and its raft log must
     /// have all later entries.
-    pub(in crate::runtime) async fn put_repair(&self, staged: &Repair) -> Result<(), ReplicaError> {
+    pub(in crate::runtime) async fn put_repair(
+        &self,
+        staged: &Repair,
+        catalogue: &Catalogue,
+    ) -> Result<(), ReplicaError> {
         let Repair { group, snapshot, digest, from, damaged, staging_lock, .. } = staged;
         let _guard = staging_lock.lock().await;
         let SnapshotResources { engine, .. } = self.files().ok_or(ReplicaError::Stopping)?;
@@ -181,7 +186,8 @@ impl SnapshotManager {
         self.fetches.lock().entry(*group).or_default().failed_repairs = 0;
         self.metrics.snapshots_installed.inc();
         for (log, records) in damaged.iter().take(RANGES_SHOWN) {
-            tracing::info!(%log, from = %records.start, to = %records.end, node = %from, "repaired damaged records");
+            let channel = catalogue.name_of(log.generation);
+            tracing::info!(%log, channel, from = %records.start, to = %records.end, node = %from, "repaired damaged records");
         }
 
         self.transfers.finish(*group, Some((damaged.clone(), *from)));
