@@ -508,7 +508,7 @@ error_table! {
         NotPromoted { name: String } => NotCommitted,
         #[error(
             "E3504 mirror `{name}`: nothing is wrong so far, but a part is not copied yet, as listed: repeat the command once \
-             the clients have stopped"
+             the clients have stopped. After a promotion nothing more is copied: follow `tidelog mirror status`"
         )]
         MirrorJobBehind { name: String } => Unknown,
         #[error(

@@ -70,9 +70,9 @@ pub(crate) enum MirrorError {
     )]
     Behind { what: String, seconds: u64 },
     #[error(
-        "E2513 {place}: the source has the offsets {from}..{to}, which were not copied{}: stop all writes there, save these records, \
-         and then delete the mirror",
-        reused.map(|first| format!("; this cluster uses the offsets {first}..{to} for other records")).unwrap_or_default()
+        "E2513 {place}: the source has the offsets {from}..{to}, which were not copied{}: stop all writes there, save these records \
+         as docs/operations/standby.md shows, and then delete the mirror",
+        reused.map(|first| format!("; this cluster uses the offsets {first}..{to} for its own records")).unwrap_or_default()
     )]
     SourceWritten { place: String, from: Offset, to: Offset, reused: Option<Offset> },
     #[error(

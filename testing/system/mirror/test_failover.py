@@ -8,6 +8,21 @@ from system.mirror.sites import numbered
 GAP = 1_000_000
 
 
+def test_a_repeated_promotion_admits_the_records_that_the_source_has_taken_since(source, target):
+    """Regression: it warned of these records, and said in the next line that nothing was left behind."""
+    source.create("orders")
+    source.write("orders", numbered("copied", 10))
+    target.follow("old", source, topics="orders")
+    assert "nothing was left behind" in target.run("mirror", "promote", "old", "--wait", SECONDS_MAX)
+
+    source.write("orders", numbered("late", 5))
+    until("a finding about the source", lambda: "mirror_source_written" in target.findings())
+
+    printed = target.run("mirror", "promote", "old")
+    assert "the source has records that were not copied" in printed
+    assert "nothing was left behind" not in printed
+
+
 def test_after_a_failover_the_old_side_saves_its_tail_and_becomes_the_standby(source, target):
     copied, lost, later = numbered("copied", 10), numbered("lost", 5), numbered("later", 3)
     source.create("orders", "--set", "retention.records=100", "--set", "segment.ms=1000")

@@ -131,6 +131,9 @@ impl Answer for RestoreReport {
             ));
         }
 
+        lines.extend(self.deleted.iter().map(|channel| {
+            format!("restored from the deleted channel {channel}, and not from a later one with that name")
+        }));
         lines.extend(self.paused_mirrors.iter().map(|name| {
             format!("mirror {name} is paused: give the nodes {name}.properties, and run `tidelog mirror resume {name}`")
         }));

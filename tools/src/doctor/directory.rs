@@ -235,6 +235,21 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
     };
     let (records, others): (Vec<_>, Vec<_>) =
         verified.damage.iter().partition(|found| found.offsets.is_some());
+    let (removed, records): (Vec<_>, Vec<_>) =
+        records.into_iter().partition(|found| is_before_start(&target, found));
+    if !removed.is_empty() {
+        let next = shell::person(format!(
+            "Start the node: it repairs the segment if another replica has an intact copy. If you have a copy of this \
+             directory, `tidelog segment repair {} --from COPY` does that too. Otherwise the damage ends when retention or \
+             a trim has removed the whole segment.",
+            shell::path(dir)
+        ));
+        let summary = "records are damaged that this node has removed already";
+        let found = Diagnosis::new(Kind::DamagedFiles, Level::Degraded, summary, next);
+        let risk = "No read fails. But the later records of these segments cannot be archived, compacted or sent to a new replica.";
+        report.add(found.because(removed.into_iter().map(line)).risking(risk));
+    }
+
     let has_copies = |found: &&Finding| {
         let replica = found.log.and_then(|log| survey?.replicas.get(&group_of(&target, log)?));
         replica.is_some_and(|replica| replica.has_others)
@@ -279,6 +294,13 @@ pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>,
             report.add(found.because(damage.into_iter().map(line)).risking("None so far. Check the disk."));
         }
     }
+}
+
+/// Whether all damaged records of `found` are before the start of their log.
+fn is_before_start(target: &Target, found: &Finding) -> bool {
+    let Some((log, offsets)) = found.log.zip(found.offsets.as_ref()) else { return false };
+    let mut logs = target.checkpoint_of(log).into_iter().flat_map(|checkpoint| &checkpoint.logs);
+    logs.any(|known| known.log == log && offsets.end <= known.state.start)
 }
 
 /// Notes the records that the node has dropped on purpose, and removes them from `damage`.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::restored_clients::archived_cluster;
-use crate::cluster::{Cluster, Process, eventually, number, output, tidelogd};
+use crate::cluster::{Cluster, Process, eventually, number, output, tidelog, tidelogd};
 
 /// Records with these numbers, as `send` takes them.
 pub(super) fn records(numbers: Range<u32>) -> Vec<u8> {
@@ -505,4 +505,69 @@ fn a_restore_until_a_point_below_the_log_start_is_not_verified() {
         assert_eq!(restored["partitions"][0]["removed"], json!([[0, end]]), "{restored}");
         assert!(restored["missing"].to_string().contains("an older backup"), "{restored}");
     }
+}
+
+/// Regression: an operator trimmed away damaged records, as `health` had said. Each backup then waited for a repair that could
+/// not come, and named no way out. And `doctor` called the removed records lost.
+#[test]
+fn a_backup_names_the_way_around_damage_before_the_log_start() {
+    damage_before_the_log_start(|cluster, _| drop(cluster.down()));
+}
+
+/// A sealed segment has a valid footer, so only its upload finds the damage.
+#[test]
+fn a_backup_names_the_way_around_such_damage_in_a_sealed_segment() {
+    damage_before_the_log_start(|cluster, store| {
+        cluster.json(&["backup", "--name", "sealing"]);
+        cluster.down();
+        objects(store, "/logs/1/").into_iter().for_each(|object| std::fs::remove_file(object).unwrap());
+    });
+}
+
+/// Damages a trimmed record once `stop` has stopped the only node, and follows the advice of the backup.
+fn damage_before_the_log_start(stop: impl FnOnce(&Cluster, &Path)) {
+    let (cluster, store, _) = archived_cluster();
+    cluster.create("orders", &[]);
+    for first in [0, 10, 20] {
+        cluster.send("orders", &records(first..first + 10));
+    }
+    cluster.json(&["channel", "trim", "orders", "--to", "20"]);
+    stop(&cluster, store.path());
+
+    let data = cluster.dir().join("node-0/data");
+    let path = objects(&data.join("logs/1"), ".seg").remove(0);
+    let mut bytes = std::fs::read(&path).unwrap();
+    let position = bytes.windows(4).position(|bytes| bytes == b"15,,").unwrap();
+    bytes[position] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+
+    let doctor = output(tidelog().args(["doctor", "--data-dir"]).arg(&data));
+    let diagnosis = String::from_utf8_lossy(&doctor.stdout);
+    assert!(diagnosis.contains("removed already") && !diagnosis.contains("data lost"), "{diagnosis}");
+
+    cluster.up();
+    let way_out = "20..30, and then delete them: `tidelog channel trim CHANNEL --partition 0 --to 30`";
+    eventually("a backup names the trim", || {
+        cluster.refused(1, &["backup", "--wait-seconds", "3"]).contains(way_out)
+    });
+    assert!(cluster.consume(&["orders", "--until-end"]) == records(20..30));
+    cluster.json(&["channel", "trim", "orders", "--partition", "0", "--to", "30"]);
+    cluster.json(&["backup"]);
+}
+
+/// Regression: right after a channel was created again, a restore by its name took the deleted one, and did not say so.
+#[test]
+fn a_restore_says_that_its_channel_was_deleted() {
+    let (cluster, _store, _) = archived_cluster();
+    cluster.create("orders", &[]);
+    cluster.send("orders", &records(0..3));
+    cluster.json(&["backup", "--name", "before"]);
+    let living = cluster.json(&["restore", "--channel", "orders", "--as", "first"]);
+    assert_eq!(living["deleted"], json!([]));
+
+    cluster.delete("orders");
+    cluster.json(&["backup", "--name", "after"]);
+    let (text, _) = cluster.printed(&["restore", "--channel", "orders", "--as", "second"]);
+
+    assert!(text.contains("restored from the deleted channel `orders` of generation 1"), "{text}");
 }

@@ -155,6 +155,11 @@ impl Source {
                 restored.missing.push(format!("channel `{name}`: the archive does not know where it ended"));
             }
 
+            if is_deleted {
+                let former = channel.name.as_ref().unwrap_or(name);
+                restored.deleted.push(format!("`{former}` of generation {generation}"));
+            }
+
             let mut template = Template::new(name.clone(), self.state.catalogue.as_ref(), *generation);
             template.is_mirrored = super::mirrors::link(&self.state, *generation, name).is_some();
             channels.push(SavedChannel { template, generation: *generation, keys: None, logs });

@@ -26,6 +26,8 @@ pub struct RestoreReport {
     pub missing: Vec<String>,
     /// Archived records that do not belong to the restored state.
     pub left_out: Vec<String>,
+    /// The restored channels that had been deleted. Another channel may have the same name now.
+    pub deleted: Vec<String>,
     /// The restored mirrors. Their channels are not writable, and their transactions are still open.
     pub paused_mirrors: Vec<String>,
     /// `None` if the archive shows no transaction.

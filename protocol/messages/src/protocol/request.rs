@@ -326,6 +326,7 @@ impl Request {
             Self::Barrier { .. } => "the request to prepare a backup",
             Self::Health(_) => "the request about the health of the cluster",
             Self::Events(_) => "the request for events",
+            Self::Usage(UsageRequest::Preview(_)) => "the preview of the change",
             Self::Usage(_) => "the request about usage",
             Self::Search(_) => "the request to search records",
             Self::Mirror(_) => "the request about a mirror",

@@ -2,9 +2,9 @@
 
 use indicatif::HumanBytes;
 use tidelog_messages::protocol::{
-    CopyInfo, CopyState, JobOutcome, MirrorCreation, MirrorLag, MirrorPlan, MirrorProblem, MirrorState,
-    MirrorStatus, MirroredChannelStatus, PlanOmission, PlanOutcome, PlanSubject, PlanVerdict, PromotedLog,
-    Promotion, PromotionKind,
+    CopyInfo, CopyState, JobOutcome, MirrorConcernKind, MirrorCreation, MirrorLag, MirrorPlan, MirrorProblem,
+    MirrorState, MirrorStatus, MirroredChannelStatus, PlanOmission, PlanOutcome, PlanSubject, PlanVerdict,
+    PromotedLog, Promotion, PromotionKind,
 };
 use tidelog_operations::mirror::JobReport;
 use tidelog_wire::ids::TimestampMs;
@@ -251,9 +251,13 @@ fn cutovers(status: &MirrorStatus) -> String {
 
 pub(super) fn promotion(status: &MirrorStatus) -> String {
     let has = |kind| promoted_logs(status).any(|(.., how, _)| how.kind == kind);
-    let outcome = match has(PromotionKind::Failover) {
-        true => "these channels are writable, but some by an earlier failover, which may have lost records",
-        false => "these channels are writable, and nothing was left behind",
+    let is_written = status.concerns.iter().any(|concern| concern.kind == MirrorConcernKind::SourceWritten);
+    let outcome = if has(PromotionKind::Failover) {
+        "these channels are writable, but some by an earlier failover, which may have lost records"
+    } else if is_written {
+        "these channels are writable, but the source has records that were not copied"
+    } else {
+        "these channels are writable, and nothing was left behind"
     };
     let watch = match has(PromotionKind::Quiet) {
         true => {

@@ -405,8 +405,9 @@ impl BackupStepRunner {
         let node = &self.uploader.node;
         let check = self.check();
         let Some(channel) = self.name_of(log) else { return Ok(()) };
-        let waiting =
-            |what| Setback::waiting(format_args!("channel `{channel}`, partition {}: {what}", log.partition));
+        let waiting = |what: &str| {
+            Setback::waiting(format_args!("channel `{channel}`, partition {}: {what}", log.partition))
+        };
         let (Some(reader), Some(start)) = (node.reader(log), node.log_start(log)) else {
             return Err(waiting("the log is not open"));
         };
@@ -416,8 +417,19 @@ impl BackupStepRunner {
         let sealed = if reached() < end { self.uploader.sealed(log).await? } else { Vec::new() };
         let first = sealed.partition_point(|base| *base <= reached()).saturating_sub(1);
         for base in sealed.into_iter().skip(first).take_while(|base| *base < end) {
-            let copied = self.uploader.secure(log, base, check).await?.filter(|_| base <= reached());
-            let Some(copied) = copied else {
+            let secured = self.uploader.secure(log, base, check).await;
+            let is_unfit = matches!(
+                secured,
+                Ok(None)
+                    | Err(ReplicaError::Archive(
+                        ArchiveError::Unfit { .. } | ArchiveError::Unreadable { .. }
+                    ))
+            );
+            if is_unfit && let Some(text) = damage_before_start(&reader, base, start) {
+                return Err(waiting(&text));
+            }
+
+            let Some(copied) = secured?.filter(|_| base <= reached()) else {
                 // The repair needs a checkpoint of another node that is as new as the one here.
                 if reader.file_damage().iter().any(|bad| bad.end > base && bad.start < end) {
                     return Err(waiting("a damaged segment waits for its repair"));
@@ -631,4 +643,23 @@ async fn complete(
     store_twice(archive, name, catalogue).await?;
     archive.store_backup(name, &backup).await?;
     Ok(backup)
+}
+
+/// What an operator can do if the segment at `base` is damaged before the log `start`. No read fails then, so the health check
+/// does not report it.
+fn damage_before_start(reader: &LogReader, base: Offset, start: Offset) -> Option<String> {
+    let end = reader.segment_end(start);
+    let is_damaged = reader.file_damage().iter().any(|bad| base < bad.end && bad.end <= start);
+    // Before a later start of the local records, the trim would also delete records that only the archive has.
+    if !is_damaged || start != reader.start() {
+        return None;
+    }
+
+    let partition = reader.log().partition;
+    Some(format!(
+        "its oldest segment is damaged before the log start, and the archive takes only whole segments. If no other replica \
+         repairs it, stop the node and try `tidelog segment repair DATA_DIR`, with `--from COPY` if you have an intact copy. \
+         Otherwise save the records {start}..{end}, and then delete them: `tidelog channel trim CHANNEL --partition {partition} \
+         --to {end}`"
+    ))
 }

@@ -199,10 +199,14 @@ fn lost_ranges(
         true => format!("The archive may have these records: `tidelog restore --channel {name} --as NEW`."),
         false => "With an intact copy of the segment, `tidelog segment repair` loses nothing.".to_owned(),
     };
+    let backups = match has_archive(survey) {
+        true => " Then run `tidelog backup`: it says whether the rest of the damaged segment must go, too.",
+        false => "",
+    };
     let next = person(format!(
         "{rescue} Otherwise copy a data directory, and save the intact records: `tidelog import NEW --data-dir COPY \
          --generation {generation} --skip-damaged`. Only then delete all records below offset {end}: `tidelog channel \
-         trim --generation {generation} --partition {partition} --to {end} {}`.",
+         trim --generation {generation} --partition {partition} --to {end} {}`.{backups}",
         last_argument(name),
         generation = log.generation
     ));
