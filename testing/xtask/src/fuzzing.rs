@@ -15,6 +15,10 @@ use crate::tree::Tree;
 
 /// Limit of a single allocation. It is above the longest frame and the longest read.
 const ALLOCATION_MIB_MAX: u32 = 64;
+/// The targets that decompress records, and their limit. A valid zstd stream may declare a window of 128 MiB, which the decoder
+/// allocates without touching it.
+const DECOMPRESSING: [&str; 2] = ["record_batch", "records"];
+const DECOMPRESSING_ALLOCATION_MIB_MAX: u32 = 129;
 /// Limit of a target's memory, including its corpus and the sanitizer.
 const MEMORY_MIB_MAX: u32 = 2048;
 /// Time limit of one input.
@@ -123,10 +127,12 @@ fn program(workspace: &Workspace, tree: &Tree, machine: &str, target: &str, seco
         .arguments(["-verbosity=0", "-print_final_stats=1"])
         .arguments([format!("-artifact_prefix={}/", findings.display())]);
 
+    let allocation_mib_max =
+        if DECOMPRESSING.contains(&target) { DECOMPRESSING_ALLOCATION_MIB_MAX } else { ALLOCATION_MIB_MAX };
     for (option, value) in [
         ("max_total_time", seconds),
         ("max_len", INPUT_BYTES_MAX),
-        ("malloc_limit_mb", ALLOCATION_MIB_MAX),
+        ("malloc_limit_mb", allocation_mib_max),
         ("rss_limit_mb", MEMORY_MIB_MAX),
         ("timeout", INPUT_SECONDS_MAX),
     ] {
