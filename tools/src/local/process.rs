@@ -31,8 +31,10 @@ use crate::files;
 pub(super) const DATA: &str = "data";
 /// The first arguments of each node.
 pub(super) const NODE_ARGUMENTS: [&str; 2] = ["--config", "config.toml"];
-/// Time between two checks whether a process has ended.
+/// Time between two checks of a process.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// Most checks whether a new process has entered its folder.
+const ENTERING_LOOKS_MAX: u32 = 200;
 
 /// Identifies one process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,8 +176,20 @@ impl NodeProcess {
         let child = self.command(program)?.args(arguments).process_group(0).spawn();
         let child = child.map_err(|source| CliError::Spawn { program: program.to_owned(), source })?;
         let identity = Identity::of(child.id())?.ok_or_else(|| self.ended())?;
+        self.wait_until_inside(&identity);
         files::write_toml(&self.record(), "", &identity)?;
         Ok(identity)
+    }
+
+    /// Under `qemu-user`, `spawn` can return before the child has entered its folder. Until then, the folder would count as a copy.
+    #[expect(clippy::disallowed_methods, reason = "no event shows the change of a working directory")]
+    fn wait_until_inside(&self, process: &Identity) {
+        for _ in 0..ENTERING_LOOKS_MAX {
+            if !process.runs_outside(&self.folder) {
+                return;
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
     }
 
     /// Signals the recorded process if it runs. Returns at once; see [`Self::ended_within`].
