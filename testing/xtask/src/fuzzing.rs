@@ -17,7 +17,7 @@ use crate::tree::Tree;
 const ALLOCATION_MIB_MAX: u32 = 64;
 /// The targets that decompress records, and their limit. A valid zstd stream may declare a window of 128 MiB, which the decoder
 /// allocates without touching it.
-const DECOMPRESSING: [&str; 2] = ["record_batch", "records"];
+const DECOMPRESSING: [&str; 3] = ["mirror_answer", "record_batch", "records"];
 const DECOMPRESSING_ALLOCATION_MIB_MAX: u32 = 129;
 /// Limit of a target's memory, including its corpus and the sanitizer.
 const MEMORY_MIB_MAX: u32 = 2048;

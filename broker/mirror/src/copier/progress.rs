@@ -77,7 +77,7 @@ impl TrackerState {
         self.progress.source_end = self.progress.source_end.max(Some(seen.end));
         let is_ahead = |time: TimestampMs| seen.at.is_some_and(|at| was_set_back(time, at));
         self.progress.complete_at.take_if(|known| is_ahead(*known));
-        self.goal.take_if(|goal| goal.at.is_some_and(is_ahead));
+        self.goal.take_if(|goal| goal.at.is_none_or(is_ahead));
 
         if seen.end <= self.end {
             self.progress.complete_at = self.progress.complete_at.max(seen.at);
@@ -144,6 +144,17 @@ mod tests {
         assert_eq!(tracker.note(Offset(200), seen(700, 2_000)), None);
         assert_eq!(tracker.note(Offset(500), None), None);
         assert_eq!(tracker.note(Offset(700), None), Some(TimestampMs(2_000)));
+    }
+
+    /// Otherwise a node that starts with a backlog would have to catch up twice before its copy counts as complete.
+    #[test]
+    fn an_end_without_a_time_gives_way_to_one_with_a_time() {
+        let tracker = Tracker::default();
+        let at = Some(TimestampMs(2_000));
+        tracker.note(Offset(0), Some(ObservedEnd { end: Offset(500), at: None }));
+        tracker.note(Offset(100), Some(ObservedEnd { end: Offset(510), at }));
+
+        assert_eq!(tracker.note(Offset(510), None), at);
     }
 
     /// Regression: an idle log kept such a time in its raft group, because only a later time was stored.

@@ -47,6 +47,8 @@ use tidelog_state::cluster::events::{Cause, Topic, quoted};
 use tidelog_state::command::Command;
 use tidelog_state::keys::PASSWORDS;
 use tidelog_state::logs::LogCommand;
+use tidelog_state::machine::LogReaders;
+use tidelog_state::mirrors::LogMode;
 use tidelog_wire::codes::Coded;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term, TimestampMs};
 use tokio::sync::watch;
@@ -425,7 +427,7 @@ impl BackupStepRunner {
                         ArchiveError::Unfit { .. } | ArchiveError::Unreadable { .. }
                     ))
             );
-            if is_unfit && let Some(text) = damage_before_start(&reader, base, start) {
+            if is_unfit && let Some(text) = damage_before_start(node.readers(), &reader, base) {
                 return Err(waiting(&text));
             }
 
@@ -645,17 +647,20 @@ async fn complete(
     Ok(backup)
 }
 
-/// What an operator can do if the segment at `base` is damaged before the log `start`. No read fails then, so the health check
+/// What an operator can do if the segment at `base` is damaged before the log start. No read fails then, so the health check
 /// does not report it.
-fn damage_before_start(reader: &LogReader, base: Offset, start: Offset) -> Option<String> {
+fn damage_before_start(readers: &LogReaders, reader: &LogReader, base: Offset) -> Option<String> {
+    let log = reader.log();
+    let start = reader.start();
     let end = reader.segment_end(start);
     let is_damaged = reader.file_damage().iter().any(|bad| base < bad.end && bad.end <= start);
-    // Before a later start of the local records, the trim would also delete records that only the archive has.
-    if !is_damaged || start != reader.start() {
+    // The trim would also delete older records that only the archive has. And a mirrored log refuses it.
+    let can_trim = readers.archive_start(log) == Some(start) && readers.mode(log) != Some(LogMode::Mirrored);
+    if !is_damaged || !can_trim {
         return None;
     }
 
-    let partition = reader.log().partition;
+    let partition = log.partition;
     Some(format!(
         "its oldest segment is damaged before the log start, and the archive takes only whole segments. If no other replica \
          repairs it, stop the node and try `tidelog segment repair DATA_DIR`, with `--from COPY` if you have an intact copy. \
