@@ -27,6 +27,7 @@ pub(crate) const fn encrypts(seed: u64) -> bool {
 }
 
 /// The file with the master keys of all clusters below one folder.
+#[derive(Clone)]
 pub(crate) struct KeyFile {
     path: PathBuf,
     /// The id and the line of each key that it ever had, oldest first.
@@ -91,9 +92,18 @@ impl KeyFile {
 
     /// Searches all other files below its folder: data directories, archives and logs.
     ///
+    /// That takes seconds, and the clients of other seeds run on the caller's thread. So the search has its own thread.
+    ///
     /// # Errors
     /// [`ChaosError::Broken`] if one has [`MARKER`] or a master key.
-    pub(crate) fn search(&self) -> Result<SearchCounts> {
+    pub(crate) async fn search(&self) -> Result<SearchCounts> {
+        let file = self.clone();
+        let searched = tokio::task::spawn_blocking(move || file.search_blocking()).await;
+        // Nothing cancels the task, so only a panic ends it without a result.
+        searched.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    }
+
+    fn search_blocking(&self) -> Result<SearchCounts> {
         let mut searched = SearchCounts::default();
         let mut violations = Vec::new();
         for entry in WalkDir::new(self.path.with_file_name("")).into_iter().flatten() {
@@ -108,7 +118,7 @@ impl KeyFile {
                 read => read.map_err(failed(path, "read it"))?,
             };
 
-            // Reserves and preallocated files are large.
+            // Preallocated files are large, and end with zeros.
             let blocks =
                 bytes.chunks(ZEROS.len()).rposition(|block| block != ZEROS).map_or(0, |last| last + 1);
             let bytes = bytes.get(..blocks * ZEROS.len()).unwrap_or(&bytes);
@@ -127,8 +137,8 @@ impl KeyFile {
     }
 
     /// The same, while the nodes have plain records from before `keys enable`.
-    pub(crate) fn search_with_control(&self) -> Result<SearchCounts> {
-        let searched = Some(self.search()?).filter(|searched| searched.plain > 0);
+    pub(crate) async fn search_with_control(&self) -> Result<SearchCounts> {
+        let searched = Some(self.search().await?).filter(|searched| searched.plain > 0);
         searched.ok_or_else(|| {
             ChaosError::broken("the search misses the records from before `keys enable`".into())
         })
@@ -147,4 +157,33 @@ pub(crate) struct SearchCounts {
 
 fn reload(cluster: &Cluster) -> Result<()> {
     cluster.setup.nodes().try_for_each(|node| cluster.signal(node, ProcessSignal::Reload))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    /// Regression: the search of one seed stopped the clients of all other seeds for half a minute. A worker lost its lock
+    /// meanwhile, and its seed failed with E2430.
+    #[test]
+    fn a_search_leaves_the_thread_of_its_caller_free() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = KeyFile::of_seed(2, dir.path()).unwrap().unwrap();
+        fs::write(dir.path().join("segment"), CONTROL).unwrap();
+
+        // The only other thread is busy, so the search cannot end before the first poll does.
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let _entered = runtime.enter();
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        runtime.spawn_blocking(move || released.recv());
+
+        let mut search = pin!(keys.search_with_control());
+        assert!(search.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+
+        drop(release);
+        assert_eq!(runtime.block_on(search).unwrap().files, 1);
+    }
 }

@@ -309,7 +309,7 @@ impl Run<'_> {
         test_cluster.cluster.stop_all().await?;
         self.report.checked.files(&kept?, |node| test_cluster.cluster.layout.data_dir(node))?;
         if let Some(keys) = &test_cluster.keys {
-            self.report.searched += keys.search_with_control()?.files;
+            self.report.searched += keys.search_with_control().await?.files;
         }
         Ok(())
     }

@@ -17,7 +17,8 @@ impl World<'_> {
         self.append_to(&channel, log).await?;
         self.enable_keys().await?;
         self.append_to(&channel, log).await?;
-        self.keys.iter().try_for_each(|keys| keys.search_with_control().map(drop))
+        let Some(keys) = &self.keys else { return Ok(()) };
+        keys.search_with_control().await.map(drop)
     }
 
     pub(super) async fn enable_keys(&mut self) -> Result<()> {
@@ -53,10 +54,10 @@ impl World<'_> {
     }
 
     /// Searches the files of all clusters so far, and their archives.
-    pub(super) fn search_marker(&mut self) -> Result<()> {
+    pub(super) async fn search_marker(&mut self) -> Result<()> {
         let Some(keys) = &self.keys else { return Ok(()) };
-        *self.history.events.entry("files and objects without the marker").or_default() +=
-            keys.search()?.files;
+        let searched = keys.search().await?;
+        *self.history.events.entry("files and objects without the marker").or_default() += searched.files;
         Ok(())
     }
 }

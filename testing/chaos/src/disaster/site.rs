@@ -24,8 +24,9 @@ use crate::run::RunFlags;
 
 /// Longest run of a command.
 const COMMAND_MAX: Duration = Duration::from_secs(180);
-/// Settings of every node. Slow ticks save processor time, and avoid elections on a busy machine.
-const SETTINGS: [&str; 2] = ["--segment-bytes=64KiB", "--raft-tick-ms=50"];
+/// Settings of every node. Slow ticks save processor time, and avoid elections on a busy machine. No disk gets full here, and a
+/// small reserve shortens the search for plain records.
+const SETTINGS: [&str; 3] = ["--segment-bytes=64KiB", "--raft-tick-ms=50", "--disk-reserve=1MiB"];
 
 /// A command that has ended.
 #[derive(Debug)]

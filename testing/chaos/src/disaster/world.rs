@@ -164,7 +164,8 @@ impl<'a> World<'a> {
 
         let outcome = Box::pin(world.lose_and_restore(&mut ground)).await;
         // A node that has exited by itself explains other violations.
-        world.site.kill().await.and(outcome).and_then(|()| world.search_marker())
+        world.site.kill().await.and(outcome)?;
+        world.search_marker().await
     }
 
     async fn lose_and_restore(&mut self, ground: &mut Ground) -> Result<()> {
