@@ -47,6 +47,30 @@ def test_a_restore_takes_the_copies_behind_the_newest_checkpoint(source, new_sit
     assert restored_end() == 4
 
 
+def test_a_backup_of_a_damaged_copy_names_the_repair_but_no_trim(source, new_site):
+    """Regression: only the source may trim a copy, so the backup named no way out at all."""
+    (archive := source.folder / "archive").mkdir()
+    standby = new_site().begin(archive_url=archive.as_uri(), **ONE_LOG)
+    source.create("orders")
+    source.write("orders", FIRST)
+    source.write("orders", ["later"])
+    standby.follow("old", source, topics="orders")
+    standby.gets("orders", dict(enumerate([*FIRST, "later"])))
+    source.run("channel", "trim", "orders", "--to", 3)
+    standby.gets("orders", {3: "later"})
+
+    standby.processes[0].stop()
+    segment = last_segment(standby)
+    segment.write_bytes(segment.read_bytes().replace(b"first-1", b"first-9"))
+    standby.boot(0)
+
+    def advice():
+        error = standby.attempt("backup", "--wait-seconds", 3).stderr
+        return "tidelog segment repair" in error and error
+
+    assert "channel trim" not in until("the advice of a backup", advice)
+
+
 def test_an_import_notices_that_a_power_cut_has_taken_a_part_of_an_entry(source, new_site):
     """Regression: the first frame of an entry counted for all of its batches."""
     standby = new_site().begin(checkpoint_seconds=86400, **ONE_LOG)

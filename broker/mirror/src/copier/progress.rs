@@ -66,7 +66,7 @@ struct TrackerState {
     progress: Progress,
     /// The end of the copy.
     end: Offset,
-    /// The oldest end of the source that the copy has not reached.
+    /// The oldest end of the source that the copy has not reached. An end without a time gives way to each later one.
     goal: Option<ObservedEnd>,
     /// Knows for how long the source has been silent about the partition.
     subscription: Weak<Subscription>,

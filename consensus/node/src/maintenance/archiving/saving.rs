@@ -652,19 +652,24 @@ async fn complete(
 fn damage_before_start(readers: &LogReaders, reader: &LogReader, base: Offset) -> Option<String> {
     let log = reader.log();
     let start = reader.start();
-    let end = reader.segment_end(start);
+    let end = reader.segment_end(base);
     let is_damaged = reader.file_damage().iter().any(|bad| base < bad.end && bad.end <= start);
+    // A trim may have just removed the segment, and not yet its damage.
+    if !is_damaged || end <= start {
+        return None;
+    }
+
+    let repair = "its oldest segment is damaged before the log start, and the archive takes only whole segments. If no other replica \
+                  repairs it, stop the node and try `tidelog segment repair DATA_DIR`, with `--from COPY` if you have an intact copy";
     // The trim would also delete older records that only the archive has. And a mirrored log refuses it.
     let can_trim = readers.archive_start(log) == Some(start) && readers.mode(log) != Some(LogMode::Mirrored);
-    if !is_damaged || !can_trim {
-        return None;
+    if !can_trim {
+        return Some(repair.to_owned());
     }
 
     let partition = log.partition;
     Some(format!(
-        "its oldest segment is damaged before the log start, and the archive takes only whole segments. If no other replica \
-         repairs it, stop the node and try `tidelog segment repair DATA_DIR`, with `--from COPY` if you have an intact copy. \
-         Otherwise save the records {start}..{end}, and then delete them: `tidelog channel trim CHANNEL --partition {partition} \
-         --to {end}`"
+        "{repair}. Otherwise save the records {start}..{end}, and then delete them: `tidelog channel trim CHANNEL --partition \
+         {partition} --to {end}`"
     ))
 }
