@@ -36,6 +36,8 @@ use super::bad_blocks::SalvagedFile;
 
 /// Length of a batch header: length and compression, then the position of the items. Big-endian.
 const HEAD: usize = 16;
+/// The header begins with the length of its batch, in so many bytes.
+const LENGTH: usize = 7;
 /// Length of the checksum at the end of a batch.
 const CHECKSUM: usize = 4;
 /// Longest tail that is checked: several files of the usual size.
@@ -217,13 +219,21 @@ pub(super) fn is_begun(bytes: &[u8], file: FileNumber) -> bool {
     batches.next().is_some() || batches.gave_up
 }
 
-/// Distance to the next position where a batch may start. The length of a batch starts with a zero
-/// byte, but is not zero.
+/// Distance to the next position where a batch may start. The length of a batch starts with a zero byte, but is not zero.
+/// So a batch starts among the last zeros before another byte.
 fn to_next(rest: &[u8]) -> usize {
-    let (chunks, _) = rest.as_chunks();
-    let whole = chunks.iter().take_while(|chunk| **chunk == ZEROS).count();
-    // A header may start with the last zeros before the next other byte.
-    whole.saturating_mul(ZEROS.len()).saturating_sub(HEAD).max(1)
+    let Some(first_zero) = rest.iter().skip(1).position(|byte| *byte == 0) else { return rest.len() };
+    let zeros_at = first_zero.saturating_add(1);
+    let zeros = leading_zeros(rest.get(zeros_at..).unwrap_or_default());
+    zeros_at.saturating_add(zeros.saturating_sub(LENGTH - 1))
+}
+
+/// Number of zeros with which `bytes` begin.
+fn leading_zeros(bytes: &[u8]) -> usize {
+    let (blocks, _) = bytes.as_chunks();
+    let in_blocks = blocks.iter().take_while(|block| **block == ZEROS).count().saturating_mul(ZEROS.len());
+    let behind_blocks = bytes.iter().skip(in_blocks).take_while(|byte| **byte == 0).count();
+    in_blocks.saturating_add(behind_blocks)
 }
 
 /// If `bytes` begin with the header of a batch: where it has its items and their checksum, with which it ends.
@@ -302,5 +312,49 @@ impl<'a> Iterator for Batches<'a> {
             }
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use xxhash_rust::xxh3::xxh3_64;
+
+    use super::*;
+
+    /// The positions at which a search tries to read a header, if it finds no batch.
+    fn tried_positions(bytes: &[u8]) -> Vec<usize> {
+        let next = |at: &usize| Some(at + to_next(&bytes[*at..])).filter(|next| *next < bytes.len());
+        std::iter::successors(Some(0), next).collect()
+    }
+
+    /// Regression: the newest file was a reused one, with 24 MiB of old records behind its last batch. A start tried each
+    /// of these bytes as a header, twice, and took seconds longer.
+    #[test]
+    fn a_search_passes_over_most_bytes_of_old_records() {
+        let noise: Vec<u8> =
+            (0..8192_u64).flat_map(|word| xxh3_64(&word.to_le_bytes()).to_le_bytes()).collect();
+        let padded = [[1].as_slice(), &[0; 1023]].concat().repeat(64);
+        for records in [noise, padded] {
+            let tried = tried_positions(&records).len();
+            assert!(tried < records.len() / 100, "{tried} of {} positions", records.len());
+        }
+    }
+
+    proptest! {
+        /// A missed batch could be the proof that the bytes before it were synced.
+        #[test]
+        fn a_search_passes_over_no_header(
+            runs in vec((prop_oneof![0..20_usize, 4080..4110_usize], any::<u8>()), 0..8),
+            length in prop_oneof![21..256_u64, 256..1_u64 << 40],
+        ) {
+            let before: Vec<u8> = runs.into_iter().flat_map(|(zeros, byte)| [vec![0; zeros], vec![byte]].concat()).collect();
+            for start in before.len().saturating_sub(2)..=before.len() {
+                let bytes = [&before[..start], &(length << 8).to_be_bytes(), &16_u64.to_be_bytes()].concat();
+                prop_assert!(items_of(&bytes[start..]).is_some());
+                prop_assert!(tried_positions(&bytes).contains(&start));
+            }
+        }
     }
 }
