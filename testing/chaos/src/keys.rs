@@ -166,8 +166,8 @@ mod tests {
 
     use super::*;
 
-    /// Regression: the search of one seed stopped the clients of all other seeds for half a minute. A worker lost its lock
-    /// meanwhile, and its seed failed with E2430.
+    /// Regression: the search of one seed stopped the clients of all other seeds. That is the likely reason why a worker stood
+    /// still for half a minute, lost its lock, and failed with E2430.
     #[test]
     fn a_search_leaves_the_thread_of_its_caller_free() {
         let dir = tempfile::tempdir().unwrap();

@@ -3,6 +3,8 @@
 import os
 import shutil
 
+import pytest
+
 from system.harness.processes import SECONDS_MAX, until
 from system.mirror.sites import numbered
 
@@ -47,8 +49,9 @@ def test_a_restore_takes_the_copies_behind_the_newest_checkpoint(source, new_sit
     assert restored_end() == 4
 
 
-def test_a_backup_of_a_damaged_copy_names_the_repair_but_no_trim(source, new_site):
-    """Regression: only the source may trim a copy, so the backup named no way out at all."""
+@pytest.mark.parametrize("way_out", ["repair", "trim of the source"])
+def test_a_backup_of_a_damaged_copy_names_two_ways_out(source, new_site, way_out):
+    """Regression: only the source may trim a copy, so the backup named no way out. Later it named a mere dry run."""
     (archive := source.folder / "archive").mkdir()
     standby = new_site().begin(archive_url=archive.as_uri(), **ONE_LOG)
     source.create("orders")
@@ -60,15 +63,27 @@ def test_a_backup_of_a_damaged_copy_names_the_repair_but_no_trim(source, new_sit
     standby.gets("orders", {3: "later"})
 
     standby.processes[0].stop()
+    intact = shutil.copytree(standby.data(0), source.folder / "intact")
     segment = last_segment(standby)
     segment.write_bytes(segment.read_bytes().replace(b"first-1", b"first-9"))
     standby.boot(0)
 
     def advice():
         error = standby.attempt("backup", "--wait-seconds", 3).stderr
-        return "tidelog segment repair" in error and error
+        return "`tidelog segment repair --apply DATA_DIR`" in error and error
 
-    assert "channel trim" not in until("the advice of a backup", advice)
+    error = until("the advice of a backup", advice)
+    assert "the source has deleted its records before 4" in error and "channel trim" not in error
+
+    if way_out == "repair":
+        standby.processes[0].stop()
+        standby.run("segment", "repair", "--apply", standby.data(0), "--from", intact)
+        standby.boot(0)
+        standby.gets("orders", {3: "later"})
+    else:
+        source.run("channel", "trim", "orders", "--to", 4)
+        standby.gets("orders", {})
+    standby.run("backup")
 
 
 def test_an_import_notices_that_a_power_cut_has_taken_a_part_of_an_entry(source, new_site):

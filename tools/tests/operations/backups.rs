@@ -524,23 +524,32 @@ fn a_backup_names_the_way_around_such_damage_in_a_sealed_segment() {
     });
 }
 
-/// Damages a trimmed record once `stop` has stopped the only node, and follows the advice of the backup.
-fn damage_before_the_log_start(stop: impl FnOnce(&Cluster, &Path)) {
-    let (cluster, store, _) = archived_cluster();
+/// Creates the channel `orders` with 30 records in one segment, and trims the first 20.
+fn create_trimmed_orders(cluster: &Cluster) {
     cluster.create("orders", &[]);
     for first in [0, 10, 20] {
         cluster.send("orders", &records(first..first + 10));
     }
     cluster.json(&["channel", "trim", "orders", "--to", "20"]);
-    stop(&cluster, store.path());
+}
 
-    let data = cluster.dir().join("node-0/data");
-    let path = objects(&data.join("logs/1"), ".seg").remove(0);
+/// Flips a bit in one of these trimmed records. The only node must be stopped.
+fn damage_a_trimmed_record(cluster: &Cluster) {
+    let path = objects(&cluster.dir().join("node-0/data/logs/1"), ".seg").remove(0);
     let mut bytes = std::fs::read(&path).unwrap();
     let position = bytes.windows(4).position(|bytes| bytes == b"15,,").unwrap();
     bytes[position] ^= 1;
     std::fs::write(&path, bytes).unwrap();
+}
 
+/// Damages a trimmed record once `stop` has stopped the only node, and follows the advice of the backup.
+fn damage_before_the_log_start(stop: impl FnOnce(&Cluster, &Path)) {
+    let (cluster, store, _) = archived_cluster();
+    create_trimmed_orders(&cluster);
+    stop(&cluster, store.path());
+    damage_a_trimmed_record(&cluster);
+
+    let data = cluster.dir().join("node-0/data");
     let doctor = output(tidelog().args(["doctor", "--data-dir"]).arg(&data));
     let diagnosis = String::from_utf8_lossy(&doctor.stdout);
     assert!(diagnosis.contains("removed already") && !diagnosis.contains("data lost"), "{diagnosis}");

@@ -9,8 +9,8 @@ use tidelog_wire::ids::{ProducerId, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome};
 
 use super::barrier::take_step;
-use super::{archived_cluster, incomplete, objects};
-use crate::cluster::{Cluster, Kafka, number};
+use super::{archived_cluster, create_trimmed_orders, damage_a_trimmed_record, incomplete, objects};
+use crate::cluster::{Cluster, Kafka, eventually, number};
 use crate::operations::import::segment;
 
 /// A producer of the new protocol, which writes to the channel `orders`.
@@ -124,6 +124,29 @@ fn a_restore_can_be_repeated_after_a_queue_has_passed_aborted_jobs() {
     new.wait_for(&["group", "describe", "orders"], "the queue passes the job", |group| group["ready"] == 0);
     let repeated = new.json(&restore);
     assert_eq!((&repeated["share_groups"], &repeated["queue_notes"]), (&json!(1), &json!([])), "{repeated}");
+}
+
+/// Regression: a backup advised saving the records of a damaged segment, and then trimming them. But nobody can save those of
+/// an open transaction, which then committed without them.
+#[test]
+fn a_backup_names_no_trim_that_would_delete_records_of_an_open_transaction() {
+    let (cluster, _store, _) = archived_cluster();
+    create_trimmed_orders(&cluster);
+    let mut slow = Producer::new(&cluster, "slow");
+    slow.write(0, "open");
+    cluster.down();
+    damage_a_trimmed_record(&cluster);
+    cluster.up();
+
+    let advice = || cluster.refused(1, &["backup", "--wait-seconds", "3"]);
+    eventually("a backup names the repair", || advice().contains("tidelog segment repair --apply"));
+    let while_open = advice();
+    assert!(while_open.contains("segment repair") && !while_open.contains("channel trim"), "{while_open}");
+
+    slow.kafka = Kafka::connect(&cluster);
+    slow.end(true);
+    eventually("a backup names the trim", || advice().contains("tidelog channel trim"));
+    assert!(read(&cluster, "orders", "0").ends_with("open"));
 }
 
 #[test]

@@ -660,10 +660,19 @@ fn damage_before_start(readers: &LogReaders, reader: &LogReader, base: Offset) -
     }
 
     let repair = "its oldest segment is damaged before the log start, and the archive takes only whole segments. If no other replica \
-                  repairs it, stop the node and try `tidelog segment repair DATA_DIR`, with `--from COPY` if you have an intact copy";
-    // The trim would also delete older records that only the archive has. And a mirrored log refuses it.
-    let can_trim = readers.archive_start(log) == Some(start) && readers.mode(log) != Some(LogMode::Mirrored);
-    if !can_trim {
+                  repairs it, stop the node and try `tidelog segment repair --apply DATA_DIR`, with `--from COPY` if you have an intact copy";
+    // A mirrored log refuses a trim, and follows those of its source.
+    if readers.mode(log) == Some(LogMode::Mirrored) {
+        return Some(format!(
+            "{repair}. Otherwise the segment stays until the source has deleted its records before {end}"
+        ));
+    }
+
+    // The trim would also delete older records that only the archive has.
+    let has_older_records = readers.archive_start(log) != Some(start);
+    // Nobody can save the records of an open transaction yet, and it may still commit.
+    let has_open_transaction = reader.stable_end() < end;
+    if has_older_records || has_open_transaction {
         return Some(repair.to_owned());
     }
 
