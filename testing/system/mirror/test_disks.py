@@ -73,7 +73,7 @@ def test_a_backup_of_a_damaged_copy_names_two_ways_out(source, new_site, way_out
         return "`tidelog segment repair --apply DATA_DIR`" in error and error
 
     error = until("the advice of a backup", advice)
-    assert "the source has deleted its records before 4" in error and "channel trim" not in error
+    assert "save the records 3..4, and then wait until the source deletes them" in error and "channel trim" not in error
 
     if way_out == "repair":
         standby.processes[0].stop()

@@ -139,9 +139,11 @@ fn a_backup_names_no_trim_that_would_delete_records_of_an_open_transaction() {
     cluster.up();
 
     let advice = || cluster.refused(1, &["backup", "--wait-seconds", "3"]);
-    eventually("a backup names the repair", || advice().contains("tidelog segment repair --apply"));
-    let while_open = advice();
-    assert!(while_open.contains("segment repair") && !while_open.contains("channel trim"), "{while_open}");
+    eventually("a backup names the open transaction", || {
+        let advice = advice();
+        assert!(!advice.contains("channel trim"), "{advice}");
+        advice.contains("when the open transaction has ended")
+    });
 
     slow.kafka = Kafka::connect(&cluster);
     slow.end(true);

@@ -661,24 +661,21 @@ fn damage_before_start(readers: &LogReaders, reader: &LogReader, base: Offset) -
 
     let repair = "its oldest segment is damaged before the log start, and the archive takes only whole segments. If no other replica \
                   repairs it, stop the node and try `tidelog segment repair --apply DATA_DIR`, with `--from COPY` if you have an intact copy";
-    // A mirrored log refuses a trim, and follows those of its source.
-    if readers.mode(log) == Some(LogMode::Mirrored) {
-        return Some(format!(
-            "{repair}. Otherwise the segment stays until the source has deleted its records before {end}"
-        ));
-    }
-
-    // The trim would also delete older records that only the archive has.
-    let has_older_records = readers.archive_start(log) != Some(start);
-    // Nobody can save the records of an open transaction yet, and it may still commit.
-    let has_open_transaction = reader.stable_end() < end;
-    if has_older_records || has_open_transaction {
+    // A trim would also delete older records that only the archive has.
+    if readers.archive_start(log) != Some(start) {
         return Some(repair.to_owned());
     }
 
-    let partition = log.partition;
-    Some(format!(
-        "{repair}. Otherwise save the records {start}..{end}, and then delete them: `tidelog channel trim CHANNEL --partition \
-         {partition} --to {end}`"
-    ))
+    // Nobody can save the records of an open transaction yet, and it may still commit.
+    if reader.stable_end() < end {
+        return Some(format!("{repair}. Otherwise repeat the backup when the open transaction has ended"));
+    }
+
+    // A mirrored log refuses a trim, and follows those of its source.
+    let deletion = if readers.mode(log) == Some(LogMode::Mirrored) {
+        "wait until the source deletes them".to_owned()
+    } else {
+        format!("delete them: `tidelog channel trim CHANNEL --partition {} --to {end}`", log.partition)
+    };
+    Some(format!("{repair}. Otherwise save the records {start}..{end}, and then {deletion}"))
 }
