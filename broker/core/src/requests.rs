@@ -24,7 +24,7 @@ use tidelog_node::runtime::BrokerService;
 use tidelog_wire::ids::NodeId;
 
 use crate::channels::preview::setting_changes;
-use crate::error::invalid_request;
+use crate::error::{invalid_request, not_ready};
 use crate::forwarding::{ANSWER_BYTES_MAX, LocalHandler, carries_records};
 use crate::transactions::peers;
 use crate::{
@@ -262,14 +262,18 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
 }
 
 /// If a `wanted` channel is missing, the node first catches up: another node may have created it a moment ago. A node
-/// that is cut off answers at once, because it would wait in vain.
+/// that cannot catch up does not know whether the channel exists, and says so.
 async fn metadata(broker: &Broker, wanted: Option<&[String]>) -> Result<MetadataInfo, BrokerError> {
+    let is_complete = |known: &MetadataInfo| wanted.is_none_or(|names| known.channels.len() == names.len());
     let known = broker.cluster().metadata(wanted)?;
-    if wanted.is_none_or(|names| known.channels.len() == names.len()) || broker.is_cut_off() {
+    if is_complete(&known) {
         return Ok(known);
     }
-    broker.catch_up_catalogue().await;
-    broker.cluster().metadata(wanted)
+
+    // A node that is cut off would wait in vain.
+    let is_current = !broker.is_cut_off() && broker.catch_up_catalogue().await;
+    let known = broker.cluster().metadata(wanted)?;
+    if is_current || is_complete(&known) { Ok(known) } else { Err(not_ready!("the list of channels")) }
 }
 
 async fn mirror(broker: &Broker, request: MirrorRequest) -> Result<Answer, BrokerError> {

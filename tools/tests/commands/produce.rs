@@ -186,3 +186,17 @@ fn if_not_exists_keeps_a_channel_as_it_is() {
     let several = create(&["orders", "mails"]);
     assert_eq!((&several["created"], &several["existing"]), (&1.into(), &1.into()));
 }
+
+/// Regression: the only node had lost the end of its catalogue to a damaged raft log. It called a channel with records unknown,
+/// and the error advised creating it.
+#[test]
+fn a_node_that_cannot_confirm_its_catalogue_calls_no_channel_unknown() {
+    let cluster = Cluster::of(3);
+    assert!(cluster.refused(1, &["produce", "orders"]).contains("E3107"));
+
+    cluster.kill(1);
+    cluster.kill(2);
+    let error = cluster.refused(1, &["produce", "orders"]);
+    assert!(!error.contains("E3107"), "{error}");
+    assert!(error.contains("the list of channels is not ready"), "{error}");
+}
