@@ -183,20 +183,27 @@ impl Client {
     pub async fn metadata(&self, channels: Option<Vec<String>>) -> Result<MetadataInfo, ClientError> {
         let deadline = self.deadline();
         let mut pause = self.cluster.options.retry_pause;
-        let mut untrusted = None;
+        let mut earlier = None;
         loop {
-            let error = match self.cluster.refresh(channels.clone(), deadline).await {
+            let latest = match self.cluster.refresh(channels.clone(), deadline).await {
                 Ok(info) => return Ok(info),
-                Err(error @ ClientError::Untrusted { .. }) => untrusted.insert(error).clone(),
-                // The deadline may end the last attempt before a node rejects the certificate again.
-                Err(error @ ClientError::Unreachable { .. }) => untrusted.clone().unwrap_or(error),
+                Err(error @ (ClientError::Untrusted { .. } | ClientError::Unreachable { .. })) => error,
                 Err(error) => return Err(error),
+            };
+
+            let error = match earlier {
+                _ if matches!(latest, ClientError::Untrusted { .. }) => latest,
+                Some(untrusted @ ClientError::Untrusted { .. }) => untrusted,
+                // The deadline may end the last attempt before a node has repeated why it refuses.
+                Some(earlier) if Instant::now() >= deadline => earlier,
+                Some(_) | None => latest,
             };
 
             // An operator may renew the certificate or correct the clock before the deadline.
             if Instant::now() + pause >= deadline {
                 return Err(error);
             }
+            earlier = Some(error);
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
