@@ -182,14 +182,26 @@ def restore_reserves(site):
 
 @pytest.mark.parametrize("file_system", FILE_SYSTEMS)
 def test_nodes_survive_disks_that_are_suddenly_full(site):
+    """Only a write that has found no space releases the reserve.
+
+    A node that measures its free space first refuses appends, and may write nothing more. The test then tries again.
+    """
     workload = site.begin(raft_prefill=0)
-    for volume in site.volumes:
-        volume.fill()
-    # Only a write that has found no space releases the reserve.
-    until("two released reserves", lambda: sum("reserve was released" in site.log(node) for node in site.nodes) >= 2)
-    workload.read_orders()
-    for volume in site.volumes:
-        volume.filler.unlink()
+
+    def have_two_released():
+        return sum("reserve was released" in site.log(node) for node in site.nodes) >= 2
+
+    def surprises_two_nodes():
+        workload.wait_for_progress()
+        for volume in site.volumes:
+            volume.fill()
+        is_surprise = poll(have_two_released, 20)
+        workload.read_orders()
+        for volume in site.volumes:
+            volume.filler.unlink()
+        return is_surprise
+
+    assert any(surprises_two_nodes() for _ in range(6)), "fewer than two nodes have released their reserve"
     workload.verify()
 
 
