@@ -188,14 +188,15 @@ def test_nodes_survive_disks_that_are_suddenly_full(site):
     """
     workload = site.begin(raft_prefill=0)
 
-    def have_two_released():
-        return sum("reserve was released" in site.log(node) for node in site.nodes) >= 2
+    def releases(node):
+        return site.log(node).count("reserve was released")
 
     def surprises_two_nodes():
         workload.wait_for_progress()
+        before = {node: releases(node) for node in site.nodes}
         for volume in site.volumes:
             volume.fill()
-        is_surprise = poll(have_two_released, 20)
+        is_surprise = poll(lambda: sum(releases(node) > before[node] for node in site.nodes) >= 2, 20)
         workload.read_orders()
         for volume in site.volumes:
             volume.filler.unlink()

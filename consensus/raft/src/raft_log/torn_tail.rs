@@ -330,7 +330,7 @@ mod tests {
     }
 
     /// Regression: the newest file was a reused one, with 24 MiB of old records behind its last batch. A start tried each
-    /// of these bytes as a header, twice, and took seconds longer.
+    /// of these bytes as a header, twice. That took 2.5 s in a test build.
     #[test]
     fn a_search_passes_over_most_bytes_of_old_records() {
         let noise: Vec<u8> =
