@@ -232,10 +232,12 @@ impl Channels<'_> {
     async fn grow(self, name: &str, asked: Option<Generation>, partitions: u32) -> Result<(), BrokerError> {
         let deadline = self.context.deadline();
         // Another node may have created the channel a moment ago.
-        self.context.catch_up_catalogue().await;
-
+        let is_current = self.context.catch_up_catalogue().await;
         let known = self.context.open()?.catalogue();
-        let generation = check_generation(asked, settings::existing(&known, name)?.generation)?;
+        let generation = settings::existing(&known, name)
+            .and_then(|channel| check_generation(asked, channel.generation))
+            .map_err(|error| error.unless_outdated(is_current))?;
+
         let more = partitions.saturating_sub(known.channel_of(generation).map_or(0, Channel::partitions));
         let _shares = self.admit_partitions(0, more.into())?;
         let change = ChannelChange::Partitions { count: partitions };

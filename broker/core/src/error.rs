@@ -362,6 +362,19 @@ impl BrokerError {
         ErrorReply::new(code, self, retry)
     }
 
+    /// Keeps the claim that a channel or its generation does not exist only if the catalogue `is_current`, as
+    /// `catch_up_catalogue` has reported before the lookup. An outdated catalogue may lack a channel that has records,
+    /// so the client gets [`BrokerError::NotReady`] and asks again.
+    #[must_use]
+    pub fn unless_outdated(self, is_current: bool) -> Self {
+        match self {
+            Self::UnknownChannel { .. } | Self::GenerationMismatch { .. } if !is_current => {
+                not_ready!("the list of channels")
+            }
+            error => error,
+        }
+    }
+
     fn summary(&self) -> (ErrorCode, Retry) {
         match self {
             Self::Propose(error) => of_proposal(*error),

@@ -11,6 +11,7 @@
 //! Not here: the produce and fetch requests of a client's connection. The front-end calls `records` for them,
 //! because it controls their order and memory.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -264,7 +265,8 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
 /// If a `wanted` channel is missing, the node first catches up: another node may have created it a moment ago. A node
 /// that cannot catch up does not know whether the channel exists, and says so.
 async fn metadata(broker: &Broker, wanted: Option<&[String]>) -> Result<MetadataInfo, BrokerError> {
-    let is_complete = |known: &MetadataInfo| wanted.is_none_or(|names| known.channels.len() == names.len());
+    let distinct_names = wanted.map(|names| names.iter().collect::<BTreeSet<_>>().len());
+    let is_complete = |known: &MetadataInfo| distinct_names.is_none_or(|count| known.channels.len() == count);
     let known = broker.cluster().metadata(wanted)?;
     if is_complete(&known) {
         return Ok(known);
@@ -308,7 +310,9 @@ async fn create(
 
 /// The settings that have an effect, or that somebody has set.
 async fn settings(broker: &Broker, channel: &str) -> Result<Vec<SettingInfo>, BrokerError> {
-    broker.catch_up_catalogue().await;
+    let is_current = broker.catch_up_catalogue().await;
+    let described = broker.channels().settings(channel).map_err(|error| error.unless_outdated(is_current))?;
+
     let info = |DescribedSetting { setting, value, source, has_effect }| {
         let name = setting.name().to_owned();
         let is_set = source == SettingSource::Own;
@@ -316,7 +320,7 @@ async fn settings(broker: &Broker, channel: &str) -> Result<Vec<SettingInfo>, Br
             SettingInfo { name, value, is_set, can_change: setting.can_change(), is_enforced: has_effect };
         (has_effect || source != SettingSource::Default).then_some(info)
     };
-    Ok(broker.channels().settings(channel)?.into_iter().filter_map(info).collect())
+    Ok(described.into_iter().filter_map(info).collect())
 }
 
 /// Changes the number of partitions of a channel, and then its settings.

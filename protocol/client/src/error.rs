@@ -28,7 +28,7 @@ pub enum ClientError {
     /// No node answered. Nothing was done.
     #[error(
         "E3104 no node of the cluster answers: {tried}; nothing was done: start the nodes (a local cluster with \
-         `tidelog up --dir D`), or correct the addresses in the profile"
+         `tidelog up --dir D`), correct the addresses in the profile, or ask `tidelog health` why a node is not ready"
     )]
     Unreachable { tried: String },
     /// A certificate or a clock prevents a secure connection to the nodes. Nothing was done.

@@ -50,13 +50,12 @@ impl Channels<'_> {
         }
         if change.partitions.is_none() || !changes.is_empty() {
             self.change_settings(name, &changes, true).await?;
-        } else {
-            self.context.catch_up_catalogue().await;
         }
 
         let Some(asked) = change.partitions else { return Ok(()) };
+        let is_current = self.context.catch_up_catalogue().await;
         let catalogue = self.context.open()?.catalogue();
-        let channel = existing(&catalogue, name)?;
+        let channel = existing(&catalogue, name).map_err(|error| error.unless_outdated(is_current))?;
         if asked < channel.partitions() {
             return Err((&Refusal::FewerPartitions { asked, present: channel.partitions() }).into());
         }

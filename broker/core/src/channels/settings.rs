@@ -181,10 +181,12 @@ impl Channels<'_> {
 
         let catalogue = self.context.open()?.catalogue();
         if generation.is_some() {
-            super::check_generation(generation, existing(&catalogue, name)?.generation)?;
+            existing(&catalogue, name)
+                .and_then(|channel| super::check_generation(generation, channel.generation))
+                .map_err(|error| error.unless_outdated(is_current))?;
         }
 
-        let subject = self.subject(&catalogue, name)?;
+        let subject = self.subject(&catalogue, name).map_err(|error| error.unless_outdated(is_current))?;
         let (set, mut reset) = resolved(changes, &catalogue.settings_with(subject.name, subject.own))?;
         self.check_promises(&set, subject.replicas)?;
 

@@ -1,5 +1,6 @@
 //! Settings and partitions of a channel that takes records.
 
+use tidelog_messages::protocol::{ProposedChange, Request, UsageRequest};
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::{LogId, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, PushOutcome, Records};
@@ -258,4 +259,38 @@ async fn partitions_are_added_to_a_channel_with_records() {
     let sizes = broker.records().log_sizes(|_, partition| partition < Partition(2)).await.unwrap();
     assert_eq!(sizes.iter().map(|size| size.log.partition.get()).collect::<Vec<_>>(), [0, 1]);
     assert!(sizes.iter().all(|size| size.channel == "orders" && size.bytes > 0), "{sizes:?}");
+}
+
+/// Regression: a node without a majority answered these requests with "there is no such channel: create it". The other
+/// nodes may have had that channel, with records.
+#[tokio::test]
+async fn a_node_without_a_majority_calls_no_channel_unknown() {
+    let channel = || "orders".to_owned();
+    let retention = || vec![("retention.ms".to_owned(), "60000".to_owned())];
+    let configure = |partitions, set| Request::ConfigureChannel {
+        channel: channel(),
+        partitions,
+        set,
+        reset: Vec::new(),
+    };
+    let more_partitions = ProposedChange { channel: channel(), partitions: Some(2), ..Default::default() };
+    let refusals = async |broker: &Broker| {
+        let starts = UsageRequest::Starts { channel: channel() };
+        [
+            broker.answer(Request::Settings { channel: channel() }).await.unwrap_err(),
+            broker.answer(configure(None, retention())).await.unwrap_err(),
+            broker.answer(configure(Some(2), Vec::new())).await.unwrap_err(),
+            broker.answer(Request::Usage(starts)).await.unwrap_err(),
+            broker.channels().check_change(&more_partitions).await.unwrap_err(),
+        ]
+    };
+
+    let (_node, current) = TestNode::start_with_broker().await;
+    let unknown = BrokerError::UnknownChannel { name: channel() };
+    assert_eq!(refusals(&current).await.to_vec(), vec![unknown; 5]);
+
+    let alone = TestNode::start_without_quorum().await;
+    let outdated = alone.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
+    let not_ready = BrokerError::NotReady { what: "the list of channels".to_owned() };
+    assert_eq!(refusals(&outdated).await.to_vec(), vec![not_ready; 5]);
 }

@@ -155,12 +155,7 @@ pub(crate) async fn find_channel(
 
     // Another node may have created the channel a moment ago.
     let is_current = broker.catch_up_catalogue().await;
-    match find() {
-        Err(BrokerError::UnknownChannel { .. } | BrokerError::GenerationMismatch { .. }) if !is_current => {
-            Err(BrokerError::NotReady { what: "the meta group".to_owned() }.into())
-        }
-        found => Ok(found?),
-    }
+    Ok(find().map_err(|error| error.unless_outdated(is_current))?)
 }
 
 /// The log of a partition.

@@ -43,7 +43,7 @@ const OF_GROUP: i8 = 8;
 pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let broker = client.broker();
     let is_documented = request.include_documentation;
-    broker.catch_up_catalogue().await;
+    let is_current = broker.catch_up_catalogue().await;
 
     let mut results = Vec::with_capacity(request.resources.len());
     let mut seen = BTreeSet::new();
@@ -60,7 +60,7 @@ pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -
             BROKER if is_protection => of_protection(broker).await,
             TOPIC => match broker.channels().settings(&resource_name) {
                 Ok(settings) => Ok(settings.into_iter().map(|one| of_topic(one, is_documented)).collect()),
-                Err(error) => Err(errors::of_settings(&error)),
+                Err(error) => Err(errors::of_settings(&error.unless_outdated(is_current))),
             },
             BROKER => of_broker(client, &resource_name),
             GROUP => match broker.queues().settings(&resource_name) {

@@ -13,12 +13,15 @@ use super::repetitions::once_each;
 use crate::errors::{self, Refusal};
 
 pub(super) async fn answer(broker: &Broker, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
+    // Another node may have created a topic a moment ago.
+    let is_current = broker.catch_up_catalogue().await;
+
     let mut results = Vec::with_capacity(request.topics.len());
     let mut promised = Vec::new();
     let only_check = request.validate_only && !seeded!(ValidationAddsPartitions);
     for (topic, once) in once_each("topic", request.topics, |topic| topic.name.clone()) {
         let added = match once {
-            Ok(()) => add_to_one(broker, &topic, only_check).await,
+            Ok(()) => add_to_one(broker, &topic, only_check, is_current).await,
             Err(refused) => Err(refused),
         };
         let (error_code, error_message) = errors::fields(added.map(|shares| promised.extend(shares)));
@@ -32,12 +35,14 @@ async fn add_to_one(
     broker: &Broker,
     topic: &CreatePartitionsTopic,
     only_check: bool,
+    is_current: bool,
 ) -> Result<Vec<Share>, Refusal> {
     let refused = |error: BrokerError| errors::of_cluster(&error);
     broker.check(Operation::Alter, ResourceKind::Channel, &topic.name).map_err(refused)?;
     let found = broker.cluster().metadata(Some(std::slice::from_ref(&topic.name))).map_err(refused)?;
-    let unknown = || refused(BrokerError::UnknownChannel { name: topic.name.clone() });
-    let channel = found.channels.first().ok_or_else(unknown)?;
+    let unknown = || BrokerError::UnknownChannel { name: topic.name.clone() }.unless_outdated(is_current);
+    let channel = found.channels.first().ok_or_else(unknown).map_err(refused)?;
+
     let present = channel.partitions.len();
     let wanted = u32::try_from(topic.count).ok();
     let more = wanted.and_then(|wanted| usize::try_from(wanted).ok()?.checked_sub(present));

@@ -47,11 +47,9 @@ impl Session {
 
         // Another node may have created the channel, or created it again, a moment ago.
         let is_current = self.broker.catch_up_catalogue().await;
-        match find()? {
-            Some(found) => Ok(Search { follows: true, ..Search::of(found.generation) }),
-            None if is_current => Err(BrokerError::UnknownChannel { name: channel.to_owned() }.into()),
-            None => Err(BrokerError::NotReady { what: "the list of channels".to_owned() }.into()),
-        }
+        let unknown = || BrokerError::UnknownChannel { name: channel.to_owned() }.unless_outdated(is_current);
+        let found = find()?.ok_or_else(unknown)?;
+        Ok(Search { follows: true, ..Search::of(found.generation) })
     }
 
     /// Returns the next page of `search` with a record or a gap, and advances `search`. After `wait`, and when the node stops,

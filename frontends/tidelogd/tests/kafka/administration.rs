@@ -2,7 +2,7 @@
 
 use super::*;
 
-const TOPIC_RESOURCE: i8 = 2;
+pub(super) const TOPIC_RESOURCE: i8 = 2;
 
 pub(super) fn topic(name: &str, partitions: i32, configs: &[(&str, &str)]) -> CreatableTopic {
     let configs = configs.iter().map(|(name, value)| CreatableTopicConfig {

@@ -1,14 +1,20 @@
 //! What Kafka clients see of nodes that are dead or cut off. The simulator checks the times.
 
 use rustix::process::Signal;
+use tidelog_messages::protocol;
 
+use super::administration::TOPIC_RESOURCE;
 use super::*;
 
 /// The answer of a node, or `None` if it closes the connection.
-async fn try_metadata(client: &mut Client, request: MetadataRequest) -> Option<MetadataResponse> {
-    let frame = encode_request(9, 1, Some("test"), &Request::Metadata(request));
+async fn try_ask(client: &mut Client, version: i16, request: Request) -> Option<Response> {
+    let frame = encode_request(version, 1, Some("test"), &request);
     client.stream.write_all(&frame).await.ok()?;
-    let Response::Metadata(found) = client.receive(ApiKey::Metadata, 9).await?.1 else {
+    Some(client.receive(request.api(), version).await?.1)
+}
+
+async fn try_metadata(client: &mut Client, request: MetadataRequest) -> Option<MetadataResponse> {
+    let Response::Metadata(found) = try_ask(client, 9, Request::Metadata(request)).await? else {
         panic!("another response")
     };
     Some(found)
@@ -59,6 +65,68 @@ async fn a_node_that_is_cut_off_closes_and_refuses_connections_and_never_shorten
 
     signal_others(Signal::CONT);
     until_brokers(addresses[0], &[0, 1, 2]).await;
+}
+
+/// Regression: until it counted as cut off, a node without a majority told admin clients that a topic does not exist.
+/// The others may have created that topic.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_majority_calls_no_topic_unknown_to_admin_clients() {
+    let (cluster, addresses) = start().await;
+    let mut describing = Client::connect(addresses[0]).await;
+    let mut growing = Client::connect(addresses[0]).await;
+    for node in [1, 2] {
+        cluster.nodes[&node].signal(Signal::STOP);
+    }
+
+    // The first request may be faster than the signals.
+    eventually_async("a node that cannot confirm its catalogue", async || {
+        let request = MetadataRequest { allow_auto_topic_creation: false, ..metadata_of("new") };
+        let found = try_metadata(&mut describing, request).await;
+        found.is_none_or(|found| found.topics[0].error_code == ErrorCode::LEADER_NOT_AVAILABLE)
+    })
+    .await;
+
+    let resource = DescribeConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: "new".to_owned(),
+        configuration_keys: None,
+    };
+    let describe = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+    let topic = CreatePartitionsTopic { name: "new".to_owned(), count: 2, assignments: None };
+    let grow = CreatePartitionsRequest { topics: vec![topic], ..Default::default() };
+    let answers = tokio::join!(
+        try_ask(&mut describing, 4, Request::DescribeConfigs(describe)),
+        try_ask(&mut growing, 3, Request::CreatePartitions(grow)),
+    );
+
+    // On a slow machine, the node may be cut off before it answers. Then it closes the connections.
+    let code = |response| match response {
+        Response::DescribeConfigs(found) => found.results[0].error_code,
+        Response::CreatePartitions(found) => found.results[0].error_code,
+        other => panic!("{other:?}"),
+    };
+    let codes: Vec<_> = [answers.0, answers.1].into_iter().flatten().map(code).collect();
+    assert!(codes.iter().all(|code| *code == ErrorCode::NOT_CONTROLLER), "{codes:?}");
+}
+
+/// Regression: a name that a request repeated counted as a missing channel. Without a majority, the request then failed
+/// although the node knew the channel.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_majority_describes_a_channel_that_a_request_names_twice() {
+    let (mut cluster, _) = start().await;
+    cluster.create(TOPIC).await;
+    let mut client = cluster.client(0).await;
+    eventually_async("the channel on node 0", async || !client.metadata().await.channels.is_empty()).await;
+    for node in [1, 2] {
+        cluster.nodes.remove(&node).unwrap().kill().await;
+    }
+
+    let twice = protocol::Request::Metadata { channels: Some(vec![TOPIC.to_owned(); 2]) };
+    let answer = client.ask(twice, &[]).await.0;
+    assert!(
+        matches!(&answer, Ok(protocol::Answer::Metadata(found)) if found.channels.len() == 1),
+        "{answer:?}"
+    );
 }
 
 /// Story: tools ask every broker for its consumer groups. They failed for as long as one node was dead,

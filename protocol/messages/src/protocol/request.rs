@@ -23,7 +23,8 @@ use super::usage::UsageRequest;
 #[expect(missing_docs, reason = "the comments of the requests explain the fields")]
 pub enum Request {
     /// Returns nodes, channels and the leaders of their partitions. Any node answers. `None` asks for
-    /// all channels. The answer omits names that do not exist.
+    /// all channels. The answer omits names that do not exist. If the node lacks a name and cannot confirm
+    /// its catalogue, the whole request fails with `NotReady`.
     Metadata { channels: Option<Vec<String>> },
     /// Creates at most [`CHANNELS_PER_REQUEST_MAX`] channels with one command. The node answers when
     /// the logs of all are open. Each channel has its own result.

@@ -15,11 +15,15 @@ impl Monitoring<'_> {
     pub(super) async fn log_starts(self, channel: &str) -> Result<Vec<LogStarts>, BrokerError> {
         let own = self.shared.own();
         let handle = self.context.open()?;
-        if existing(&handle.catalogue(), channel).is_err() {
-            self.context.catch_up_catalogue().await;
-        }
+        let find = || existing(&handle.catalogue(), channel).map(|found| found.generation);
+        let generation = if let Ok(generation) = find() {
+            generation
+        } else {
+            let is_current = self.context.catch_up_catalogue().await;
+            find().map_err(|error| error.unless_outdated(is_current))?
+        };
 
-        let request = typed::node_starts(existing(&handle.catalogue(), channel)?.generation);
+        let request = typed::node_starts(generation);
         let mut all = Vec::new();
         for (_, part) in own.forwarder().ask_all(request, ANSWER_WITHIN).await {
             all.extend(part);

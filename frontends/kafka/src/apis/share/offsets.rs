@@ -88,11 +88,12 @@ pub(super) async fn alter(
     broker: &Broker,
     request: AlterShareGroupOffsetsRequest,
 ) -> AlterShareGroupOffsetsResponse {
-    broker.catch_up_catalogue().await;
+    let is_current = broker.catch_up_catalogue().await;
     let mut starts = Vec::new();
     let mut responses = Vec::new();
     for asked in request.topics {
-        let channel = broker.channels().find_channel(ChannelRef::Name(&asked.topic_name), Operation::Read);
+        let found = broker.channels().find_channel(ChannelRef::Name(&asked.topic_name), Operation::Read);
+        let channel = found.map_err(|error| error.unless_outdated(is_current));
         let partitions = asked.partitions.iter().map(|one| {
             let negative = |_| BrokerError::InvalidRequest {
                 reason: format!("the start offset {} is negative", one.start_offset),
