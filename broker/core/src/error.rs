@@ -364,7 +364,7 @@ impl BrokerError {
 
     /// Keeps the claim that a channel or its generation does not exist only if the catalogue `is_current`, as
     /// `catch_up_catalogue` has reported before the lookup. An outdated catalogue may lack a channel that has records,
-    /// so the client gets [`BrokerError::NotReady`] and asks again.
+    /// so the client gets [`BrokerError::NotReady`] instead.
     #[must_use]
     pub fn unless_outdated(self, is_current: bool) -> Self {
         match self {

@@ -276,21 +276,23 @@ async fn a_node_without_a_majority_calls_no_channel_unknown() {
     let more_partitions = ProposedChange { channel: channel(), partitions: Some(2), ..Default::default() };
     let refusals = async |broker: &Broker| {
         let starts = UsageRequest::Starts { channel: channel() };
+        let readers = UsageRequest::Readers { channel: channel() };
         [
             broker.answer(Request::Settings { channel: channel() }).await.unwrap_err(),
             broker.answer(configure(None, retention())).await.unwrap_err(),
             broker.answer(configure(Some(2), Vec::new())).await.unwrap_err(),
             broker.answer(Request::Usage(starts)).await.unwrap_err(),
+            broker.answer(Request::Usage(readers)).await.unwrap_err(),
             broker.channels().check_change(&more_partitions).await.unwrap_err(),
         ]
     };
 
     let (_node, current) = TestNode::start_with_broker().await;
     let unknown = BrokerError::UnknownChannel { name: channel() };
-    assert_eq!(refusals(&current).await.to_vec(), vec![unknown; 5]);
+    assert_eq!(refusals(&current).await.to_vec(), vec![unknown; 6]);
 
     let alone = TestNode::start_without_quorum().await;
     let outdated = alone.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
     let not_ready = BrokerError::NotReady { what: "the list of channels".to_owned() };
-    assert_eq!(refusals(&outdated).await.to_vec(), vec![not_ready; 5]);
+    assert_eq!(refusals(&outdated).await.to_vec(), vec![not_ready; 6]);
 }

@@ -5,9 +5,11 @@
 //! would remove records which the channel keeps. A run with `--prefix` skips that check. Its new topics get
 //! unlimited retention, and no compaction.
 
+use std::collections::BTreeMap;
+
 use tidelog_messages::kafka::{
     ApiKey, CreatableTopic, CreatableTopicConfig, CreatePartitionsRequest, CreatePartitionsTopic,
-    CreateTopicsRequest, ErrorCode,
+    CreateTopicsRequest, DescribeConfigsResourceResult, ErrorCode,
 };
 use tidelog_state::channels::Channel;
 use tidelog_state::channels::settings::Setting;
@@ -56,17 +58,12 @@ pub(crate) async fn prepare(job: Job<'_>, prefix: &str) -> Result<Vec<Channel>> 
 async fn check_retention(job: Job<'_>, channels: &[Channel]) -> Result<()> {
     let destination = &job.run.destination;
     let names = Vec::from_iter(channels.iter().map(|channel| channel.name.clone()));
-    let topics = match retried!(destination, destination.client.settings(Client::TOPIC, &names)) {
+    let topics = match retried!(destination, settings_at(destination, &names)) {
         Err(SourceError::Unsupported { .. }) => return Ok(()),
         topics => topics?,
     };
 
     for (name, settings) in topics {
-        let settings = match settings {
-            // It was just created, with the settings of its channel.
-            Err(error) if error.refusal() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => continue,
-            settings => settings?,
-        };
         let there =
             Retention::of(|setting| settings.iter().find(|one| one.name == setting.name())?.value.clone());
         let own = job.mirrors.broker.channels().settings(&name)?;
@@ -82,6 +79,24 @@ async fn check_retention(job: Job<'_>, channels: &[Channel]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// One attempt to read the settings of the topics `names`.
+async fn settings_at(
+    destination: &RemoteCluster,
+    names: &[String],
+) -> Result<BTreeMap<String, Vec<DescribeConfigsResourceResult>>, SourceError> {
+    of_known_topics(destination.client.settings(Client::TOPIC, names).await?)
+}
+
+/// Leaves out the unknown topics: they were just created, with the settings of their channels. Any other refusal
+/// fails the whole attempt, which is repeated if the refusal is transient.
+fn of_known_topics<T>(
+    mut topics: BTreeMap<String, Result<T, SourceError>>,
+) -> Result<BTreeMap<String, T>, SourceError> {
+    let is_unknown = |error: &SourceError| error.refusal() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    topics.retain(|_, settings| !settings.as_ref().is_err_and(is_unknown));
+    topics.into_iter().map(|(name, settings)| Ok((name, settings?))).collect()
 }
 
 /// What a topic or a channel removes. `u64::MAX` is no limit.
@@ -182,4 +197,30 @@ async fn provide(destination: &RemoteCluster, topic: &CreatableTopic) -> Result<
     let subject = format!("topic `{}`", topic.name);
     let code = code.ok_or_else(|| client.unanswered(api, &subject))?;
     if code == repeated { Ok(()) } else { client.check(api, &subject, code) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal(code: ErrorCode) -> SourceError {
+        let name = "old".to_owned();
+        let subject = "the settings of a topic".to_owned();
+        SourceError::Refused { name, api: ApiKey::DescribeConfigs, subject, code }
+    }
+
+    /// Regression: during an election of its meta group, a destination could not say whether it has a topic. That ended
+    /// the job, because only an error of the whole request was repeated. To skip the topic would skip its check.
+    #[test]
+    fn a_topic_that_the_destination_cannot_describe_yet_fails_the_attempt() {
+        let with_refused = |code| {
+            of_known_topics([("mails".to_owned(), Ok(())), ("orders".to_owned(), Err(refusal(code)))].into())
+        };
+
+        let without_unknown = BTreeMap::from([("mails".to_owned(), ())]);
+        assert_eq!(with_refused(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), Ok(without_unknown));
+
+        let error = with_refused(ErrorCode::NOT_CONTROLLER).unwrap_err();
+        assert!(error.is_transient(), "{error}");
+    }
 }

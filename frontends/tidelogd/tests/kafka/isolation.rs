@@ -74,6 +74,7 @@ async fn a_node_without_a_majority_calls_no_topic_unknown_to_admin_clients() {
     let (cluster, addresses) = start().await;
     let mut describing = Client::connect(addresses[0]).await;
     let mut growing = Client::connect(addresses[0]).await;
+    let mut idle = Client::connect(addresses[0]).await;
     for node in [1, 2] {
         cluster.nodes[&node].signal(Signal::STOP);
     }
@@ -107,6 +108,10 @@ async fn a_node_without_a_majority_calls_no_topic_unknown_to_admin_clients() {
     };
     let codes: Vec<_> = [answers.0, answers.1].into_iter().flatten().map(code).collect();
     assert!(codes.iter().all(|code| *code == ErrorCode::NOT_CONTROLLER), "{codes:?}");
+    if codes.len() < 2 {
+        let found = try_metadata(&mut idle, MetadataRequest::default()).await;
+        assert!(found.is_none(), "the node has closed a connection, and is not cut off");
+    }
 }
 
 /// Regression: a name that a request repeated counted as a missing channel. Without a majority, the request then failed

@@ -36,7 +36,7 @@ impl Monitoring<'_> {
         let handle = self.context.open()?;
         let is_current = !self.context.is_cut_off() && self.context.catch_up_catalogue().await;
         let catalogue = handle.catalogue();
-        let channel = existing(&catalogue, name)?;
+        let channel = existing(&catalogue, name).map_err(|error| error.unless_outdated(is_current))?;
         let (groups, queues, parts) = tokio::join!(
             Box::pin(own.channel_lags(handle, channel.generation)),
             Box::pin(own.queue_usage(handle)),
