@@ -42,6 +42,10 @@ async fn add_to_one(
     let found = broker.cluster().metadata(Some(std::slice::from_ref(&topic.name))).map_err(refused)?;
     let unknown = || BrokerError::UnknownChannel { name: topic.name.clone() }.unless_outdated(is_current);
     let channel = found.channels.first().ok_or_else(unknown).map_err(refused)?;
+    // The meta group checks a real change again. A validation has only this catalogue.
+    if only_check && !is_current {
+        return Err(refused(BrokerError::NotReady { what: "the list of channels".to_owned() }));
+    }
 
     let present = channel.partitions.len();
     let wanted = u32::try_from(topic.count).ok();

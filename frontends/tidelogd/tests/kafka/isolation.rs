@@ -68,10 +68,14 @@ async fn a_node_that_is_cut_off_closes_and_refuses_connections_and_never_shorten
 }
 
 /// Regression: until it counted as cut off, a node without a majority told admin clients that a topic does not exist.
-/// The others may have created that topic.
+/// The others may have created that topic. It also validated a number of partitions that they may have exceeded.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_majority_calls_no_topic_unknown_to_admin_clients() {
     let (cluster, addresses) = start().await;
+    cluster.create(TOPIC).await;
+    let mut native = cluster.client(0).await;
+    eventually_async("the topic on node 0", async || !native.metadata().await.channels.is_empty()).await;
+
     let mut describing = Client::connect(addresses[0]).await;
     let mut growing = Client::connect(addresses[0]).await;
     let mut idle = Client::connect(addresses[0]).await;
@@ -93,22 +97,25 @@ async fn a_node_without_a_majority_calls_no_topic_unknown_to_admin_clients() {
         configuration_keys: None,
     };
     let describe = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
-    let topic = CreatePartitionsTopic { name: "new".to_owned(), count: 2, assignments: None };
-    let grow = CreatePartitionsRequest { topics: vec![topic], ..Default::default() };
-    let answers = tokio::join!(
+    let topic = |name: &str| CreatePartitionsTopic { name: name.to_owned(), count: 16, assignments: None };
+    let topics = vec![topic("new"), topic(TOPIC)];
+    let grow = CreatePartitionsRequest { topics, validate_only: true, ..Default::default() };
+    let (described, grown) = tokio::join!(
         try_ask(&mut describing, 4, Request::DescribeConfigs(describe)),
         try_ask(&mut growing, 3, Request::CreatePartitions(grow)),
     );
 
-    // On a slow machine, the node may be cut off before it answers. Then it closes the connections.
-    let code = |response| match response {
-        Response::DescribeConfigs(found) => found.results[0].error_code,
-        Response::CreatePartitions(found) => found.results[0].error_code,
-        other => panic!("{other:?}"),
-    };
-    let codes: Vec<_> = [answers.0, answers.1].into_iter().flatten().map(code).collect();
+    let mut codes = Vec::new();
+    if let Some(Response::DescribeConfigs(found)) = described {
+        codes.extend(found.results.iter().map(|result| result.error_code));
+    }
+    if let Some(Response::CreatePartitions(found)) = grown {
+        codes.extend(found.results.iter().map(|result| result.error_code));
+    }
     assert!(codes.iter().all(|code| *code == ErrorCode::NOT_CONTROLLER), "{codes:?}");
-    if codes.len() < 2 {
+
+    // On a slow machine, the node may be cut off before it answers. Then it closes all connections.
+    if codes.len() < 3 {
         let found = try_metadata(&mut idle, MetadataRequest::default()).await;
         assert!(found.is_none(), "the node has closed a connection, and is not cut off");
     }
