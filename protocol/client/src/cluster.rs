@@ -98,8 +98,8 @@ impl View {
         learned.into_iter().chain(seed).cloned().collect()
     }
 
-    /// Merges two metadata answers. Keeps the one with more channels, and adds leaders and newer
-    /// generations from the other.
+    /// Merges two metadata answers. Keeps the one with more channels, and adds leaders, newer
+    /// generations and newer partitions from the other.
     fn completed(&self, one: MetadataInfo, other: MetadataInfo) -> MetadataInfo {
         let (mut more, less) =
             if other.channels.len() > one.channels.len() { (other, one) } else { (one, other) };
@@ -125,6 +125,10 @@ impl View {
                     partition.leader = believed.or(partition.leader);
                 }
             }
+
+            // A generation never loses a partition, so the longer list is the newer one.
+            let added = known.partitions.iter().skip(channel.partitions.len());
+            channel.partitions.extend(added.cloned());
         }
         more
     }

@@ -62,6 +62,17 @@ fn the_newest_generation_wins_in_any_order_of_answers() {
     assert_eq!(view.completed(new.clone(), old).channels, new.channels);
 }
 
+/// Regression: a channel got more partitions while one node had no contact to the others. If that node answered first,
+/// the client dropped the new partitions from the later answers. `tidelog consume` then left out their records.
+#[test]
+fn added_partitions_are_kept_in_any_order_of_answers() {
+    let view = View::default();
+    let old = metadata(&[None]);
+    let new = metadata(&[Some(1), Some(2)]);
+    assert_eq!(view.completed(old.clone(), new.clone()).channels, new.channels);
+    assert_eq!(view.completed(new.clone(), old).channels, new.channels);
+}
+
 /// Regression test. While no node was connected, a producer accepted a record that was too large
 /// for all nodes. The nodes rejected it later, and all records queued after it failed too.
 #[tokio::test]
