@@ -175,8 +175,9 @@ impl Client {
         self.cluster.dialer.cluster
     }
 
-    /// Returns nodes and channels with their leaders, as far as the answering node knows them.
-    /// Returns all channels if `channels` is `None`.
+    /// Returns nodes and channels with their leaders, as far as the answering nodes know them.
+    /// Returns all channels if `channels` is `None`. The channels may be outdated if no majority of the nodes answers within
+    /// 600 ms after the first node.
     ///
     /// # Errors
     /// [`ClientError::Unreachable`], [`ClientError::Untrusted`], [`ClientError::WrongCluster`].

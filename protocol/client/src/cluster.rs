@@ -3,11 +3,11 @@
 //!
 //! - The client opens a connection to a node on first use. Per node, only one caller at a time
 //!   connects.
-//! - The client asks all known nodes for metadata at once, so a dead node causes no delay. It takes
-//!   the first answer that contains all requested channels and their leaders. A node that is behind
-//!   may not know a channel, and a node without a replica of a group may not know its leader. If
-//!   an answer is incomplete, the client waits a moment for the others and merges the answers. It
-//!   waits longer for a missing channel until a majority has answered.
+//! - The client asks all known nodes for metadata at once, so a dead node causes no delay. A node
+//!   without contact to the others may lack a channel, its newest generation or its new partitions.
+//!   So the client gives a majority of the nodes time to answer, and merges the answers. A node
+//!   without a replica of a raft group may not know its leader. While a channel or a leader is
+//!   missing, the client waits a moment for the other nodes too.
 //! - The nodes in the latest metadata belong to the cluster. The client asks the nodes of the
 //!   profile too if they are among them, or if no other node answers.
 //! - A node becomes *suspect* for a while after its connection was lost. During that time the
@@ -41,7 +41,7 @@ const CHANNELS_MAX: usize = 10_000;
 const BETTER: Duration = Duration::from_millis(40);
 /// The same, while no replica of a partition has answered. A distant node may first need a handshake.
 const BETTER_OF_REPLICA: Duration = Duration::from_millis(600);
-/// The same, while only a minority has answered without a requested channel. These nodes may be cut off.
+/// How long to wait while only a minority has described the channels. These nodes may be cut off.
 const BETTER_OF_MAJORITY: Duration = Duration::from_millis(600);
 /// Longest gap between two packets of a late fetch answer.
 const STALL: Duration = Duration::from_secs(1);
@@ -137,6 +137,25 @@ impl View {
         self.suspects.get(&node).is_some_and(|until| *until > Instant::now())
     }
 
+    /// How long after the first answer to wait for more answers. Zero if `info` suffices.
+    ///
+    /// `info` merges the `answers` to a request for `channels`. The `silent` nodes have neither answered nor failed.
+    fn wait_for_more(
+        &self,
+        info: &MetadataInfo,
+        channels: Option<&[String]>,
+        answers: AnswerCount,
+        silent: &BTreeSet<NodeId>,
+    ) -> Duration {
+        let asks_only_for_nodes = channels.is_some_and(<[String]>::is_empty);
+        let for_majority =
+            if asks_only_for_nodes || answers.is_majority() { Duration::ZERO } else { BETTER_OF_MAJORITY };
+        if self.is_complete(info, channels.unwrap_or_default()) {
+            return for_majority;
+        }
+        for_majority.max(self.wait_for_better(info, silent))
+    }
+
     /// How long after the first answer to wait for the `silent` nodes. Only the replicas of a partition know its leader.
     fn wait_for_better(&self, info: &MetadataInfo, silent: &BTreeSet<NodeId>) -> Duration {
         let is_unheard = |partition: &PartitionInfo| {
@@ -160,10 +179,17 @@ fn has_channels(info: &MetadataInfo, names: &[String]) -> bool {
     names.iter().all(|name| info.channels.iter().any(|channel| channel.name == *name))
 }
 
-/// How long after the first answer to wait for channels that `info` lacks. It merges so many `answers` of the
-/// `nodes` that were asked.
-fn wait_for_channels(info: &MetadataInfo, names: &[String], answers: usize, nodes: usize) -> Duration {
-    if has_channels(info, names) || 2 * answers > nodes { BETTER } else { BETTER_OF_MAJORITY }
+/// How many of the asked nodes have sent metadata.
+#[derive(Clone, Copy)]
+struct AnswerCount {
+    received: usize,
+    asked: usize,
+}
+
+impl AnswerCount {
+    const fn is_majority(self) -> bool {
+        2 * self.received > self.asked
+    }
 }
 
 type Slot = Arc<tokio::sync::Mutex<Option<Arc<Link>>>>;
@@ -281,15 +307,13 @@ impl Cluster {
             });
         }
 
-        let names = channels.as_deref().unwrap_or_default();
         let mut tried = Vec::new();
         let mut untrusted = Vec::new();
         let mut fatal = None;
         let mut best = None::<MetadataInfo>;
         let mut until = deadline;
         let mut first = None;
-        let mut answers = 0;
-        let nodes = silent.len();
+        let mut answers = AnswerCount { received: 0, asked: silent.len() };
 
         while let Ok(Some(joined)) = tokio::time::timeout_at(until, asked.join_next()).await {
             let (is_expected, node, answer) = joined
@@ -302,13 +326,11 @@ impl Cluster {
                         Some(best) => self.view().completed(best, info),
                         None => info,
                     };
-                    let complete = self.view().is_complete(&info, names);
-                    answers += 1;
+                    answers.received += 1;
 
-                    let wait = self.view().wait_for_better(&info, &silent);
-                    let wait = wait.max(wait_for_channels(&info, names, answers, nodes));
+                    let wait = self.view().wait_for_more(&info, channels.as_deref(), answers, &silent);
                     best = Some(info);
-                    if complete {
+                    if wait.is_zero() {
                         break;
                     }
                     until = deadline.min(*first.get_or_insert_with(Instant::now) + wait);

@@ -32,6 +32,12 @@ fn of_generation(generation: u64, leaders: &[Option<u64>]) -> MetadataInfo {
     }
 }
 
+/// How long a client waits for more metadata after so many of three nodes have answered.
+fn wait_after(received: usize, info: &MetadataInfo, channels: Option<&[String]>) -> Duration {
+    let answers = AnswerCount { received, asked: 3 };
+    View::default().wait_for_more(info, channels, answers, &BTreeSet::new())
+}
+
 /// Nodes know only the leaders of groups of which they have a replica. If a group has fewer
 /// replicas than the cluster has nodes, no single node may know all leaders.
 #[test]
@@ -104,11 +110,32 @@ fn a_slow_replica_gets_time_to_name_its_leader() {
 #[test]
 fn a_channel_is_not_missing_before_a_majority_had_time_to_answer() {
     let info = metadata(&[None]);
-    let known = ["flights".to_owned()];
     let other = ["orders".to_owned()];
-    assert_eq!(wait_for_channels(&info, &other, 1, 3), BETTER_OF_MAJORITY);
-    assert_eq!(wait_for_channels(&info, &other, 2, 3), BETTER, "a dead node causes no delay");
-    assert_eq!(wait_for_channels(&info, &known, 1, 3), BETTER);
+    assert_eq!(wait_after(1, &info, Some(&other)), BETTER_OF_MAJORITY);
+    assert_eq!(wait_after(2, &info, Some(&other)), BETTER, "a dead node causes no delay");
+}
+
+/// Regression: a node without contact to the others answered first, and the others 200 ms later. The client did not wait
+/// for them. So `tidelog consume` skipped new partitions or read a deleted generation, and exited with 0.
+#[test]
+fn a_minority_does_not_describe_a_channel_before_a_majority_had_time_to_answer() {
+    let names = ["flights".to_owned()];
+    let led = metadata(&[Some(0)]);
+    let leaderless = metadata(&[None]);
+
+    for channels in [Some(names.as_slice()), None] {
+        assert_eq!(wait_after(1, &led, channels), BETTER_OF_MAJORITY);
+        assert_eq!(wait_after(1, &leaderless, channels), BETTER_OF_MAJORITY);
+        assert_eq!(wait_after(2, &led, channels), Duration::ZERO, "a dead node causes no delay");
+        assert_eq!(wait_after(2, &leaderless, channels), BETTER);
+    }
+}
+
+/// `tidelog status` and other commands for an outage look for any node that is alive.
+#[test]
+fn the_list_of_nodes_needs_no_majority() {
+    let info = MetadataInfo { channels: Vec::new(), ..metadata(&[]) };
+    assert_eq!(wait_after(1, &info, Some(&[])), Duration::ZERO);
 }
 
 /// Otherwise the two partitions would send each other to the wrong node for ever: a named leader causes no refresh.
