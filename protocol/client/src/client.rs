@@ -176,8 +176,8 @@ impl Client {
     }
 
     /// Returns nodes and channels with their leaders, as far as the answering nodes know them.
-    /// Returns all channels if `channels` is `None`. The channels may be outdated if no majority of the nodes answers within
-    /// 600 ms after the first node.
+    /// Returns all channels if `channels` is `None`. After the first answer, the client waits up to 600 ms for a majority
+    /// of the nodes. The result may be outdated. In particular, it has a deleted channel if one answer still has it.
     ///
     /// # Errors
     /// [`ClientError::Unreachable`], [`ClientError::Untrusted`], [`ClientError::WrongCluster`].

@@ -3,7 +3,7 @@
 //!
 //! - The client opens a connection to a node on first use. Per node, only one caller at a time
 //!   connects.
-//! - The client asks all known nodes for metadata at once, so a dead node causes no delay. A node
+//! - The client asks all known nodes for metadata at once, so a dead minority causes no delay. A node
 //!   without contact to the others may lack a channel, its newest generation or its new partitions.
 //!   So the client gives a majority of the nodes time to answer, and merges the answers. A node
 //!   without a replica of a raft group may not know its leader. While a channel or a leader is
@@ -98,39 +98,49 @@ impl View {
         learned.into_iter().chain(seed).cloned().collect()
     }
 
-    /// Merges two metadata answers. Keeps the one with more channels, and adds leaders, newer
-    /// generations and newer partitions from the other.
+    /// Merges two metadata answers. The result has the channels of both, because the client cannot tell whether a node
+    /// lacks a new channel or still has a deleted one. The nodes come from the answer with more channels.
     fn completed(&self, one: MetadataInfo, other: MetadataInfo) -> MetadataInfo {
         let (mut more, less) =
             if other.channels.len() > one.channels.len() { (other, one) } else { (one, other) };
+        let mut unmerged: BTreeMap<_, _> =
+            less.channels.into_iter().map(|channel| (channel.name.clone(), channel)).collect();
+
         for channel in &mut more.channels {
-            let Some(known) = less.channels.iter().find(|known| known.name == channel.name) else { continue };
-            // A node without contact to the others may still return the previous generation.
-            if known.generation > channel.generation {
-                channel.clone_from(known);
+            if let Some(known) = unmerged.remove(&channel.name) {
+                self.complete_channel(channel, known);
             }
-            if known.generation < channel.generation {
-                continue;
-            }
-
-            for (partition, known) in channel.partitions.iter_mut().zip(&known.partitions) {
-                // A split gives a log to a group with a higher id.
-                if known.group > partition.group {
-                    partition.clone_from(known);
-                }
-
-                let believed =
-                    known.leader.filter(|leader| known.group == partition.group && !self.is_suspect(*leader));
-                if partition.leader.is_none_or(|leader| self.is_suspect(leader)) {
-                    partition.leader = believed.or(partition.leader);
-                }
-            }
-
-            // A generation never loses a partition, so the longer list is the newer one.
-            let added = known.partitions.iter().skip(channel.partitions.len());
-            channel.partitions.extend(added.cloned());
         }
+        more.channels.extend(unmerged.into_values());
         more
+    }
+
+    /// Adds what another node has `known` of the `channel`: a newer generation, newer partitions, and leaders.
+    fn complete_channel(&self, channel: &mut ChannelInfo, known: ChannelInfo) {
+        // A node without contact to the others may still return the previous generation.
+        if known.generation != channel.generation {
+            if known.generation > channel.generation {
+                *channel = known;
+            }
+            return;
+        }
+
+        for (partition, known) in channel.partitions.iter_mut().zip(&known.partitions) {
+            // A split gives a log to a group with a higher id.
+            if known.group > partition.group {
+                partition.clone_from(known);
+            }
+
+            let believed =
+                known.leader.filter(|leader| known.group == partition.group && !self.is_suspect(*leader));
+            if partition.leader.is_none_or(|leader| self.is_suspect(leader)) {
+                partition.leader = believed.or(partition.leader);
+            }
+        }
+
+        // A generation never loses a partition, so the longer list is the newer one.
+        let added = known.partitions.into_iter().skip(channel.partitions.len());
+        channel.partitions.extend(added);
     }
 
     fn is_suspect(&self, node: NodeId) -> bool {

@@ -79,6 +79,21 @@ fn added_partitions_are_kept_in_any_order_of_answers() {
     assert_eq!(view.completed(new.clone(), old).channels, new.channels);
 }
 
+/// Regression: two channels were deleted and one was created while one node had no contact to the others. The longer list
+/// of that node won, so `tidelog channel list` lacked the new channel.
+#[test]
+fn a_longer_list_of_an_outdated_node_hides_no_new_channel() {
+    let listing = |names: &[&str]| {
+        let template = metadata(&[Some(0)]);
+        let named = |name: &&str| ChannelInfo { name: (*name).to_owned(), ..template.channels[0].clone() };
+        let channels = names.iter().map(named).collect();
+        MetadataInfo { channels, ..template }
+    };
+
+    let merged = View::default().completed(listing(&["new"]), listing(&["deleted", "dropped"]));
+    assert_eq!(merged, listing(&["deleted", "dropped", "new"]));
+}
+
 /// Regression test. While no node was connected, a producer accepted a record that was too large
 /// for all nodes. The nodes rejected it later, and all records queued after it failed too.
 #[tokio::test]
