@@ -87,6 +87,32 @@ fn a_single_node_continues_without_its_raft_log_after_a_confirmation() {
     assert!(generation(&cluster) > before + 1_000_000, "no generation is reused");
 }
 
+/// Regression: the verdict showed the loss of an unsafe recovery only after the meta group had recorded it. So
+/// `tidelog doctor` called a single node healthy right after its election. Here a missing majority holds the record back.
+#[test]
+fn a_node_shows_the_loss_of_its_recovery_before_the_catalogue_has_it() {
+    let cluster = Cluster::tuned(3, Tuning::Failovers);
+    cluster.down();
+    // A damaged file counts as a loss of unknown size.
+    std::fs::write(cluster.dir().join("node-0/data/losses"), "damaged").unwrap();
+
+    let loss_numbers = |verdict: &Value| -> Vec<Value> {
+        let findings = verdict["findings"].as_array().into_iter().flatten();
+        let losses = findings.filter(|finding| finding["kind"] == "records_lost");
+        losses.map(|finding| finding["loss"].clone()).collect()
+    };
+
+    cluster.json(&["restart-node", "--dir", cluster.text(), "--node", "0", "--no-wait"]);
+    cluster.wait_for(&["health"], "the loss has no number yet", |verdict| {
+        loss_numbers(verdict) == [Value::Null]
+    });
+
+    cluster.up();
+    cluster.wait_for(&["health"], "the loss is recorded once", |verdict| {
+        loss_numbers(verdict) == [Value::from(1)]
+    });
+}
+
 /// Two of three disks are lost for good. The third node continues with all of its records, accepts
 /// new ones, and fills two empty disks.
 ///

@@ -229,6 +229,7 @@ impl Monitoring<'_> {
         );
 
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
+        let recoveries = handle.unrecorded_recoveries();
         let catalogue = handle.catalogue();
         let directories = handle.other_directories();
         let survey = Survey::new(&catalogue, self.context.node(), time, &reports);
@@ -237,6 +238,7 @@ impl Monitoring<'_> {
         let concerns = concerns.unwrap_or_default();
         let mut survey = Survey { held, queues, mirrors, concerns, directories, stamp, time_doubt, ..survey };
 
+        survey.recoveries = recoveries;
         survey.keys = keys;
         survey.settings = settings;
         survey.excuse_starts(&self.new_children(handle, &catalogue));

@@ -91,6 +91,13 @@ impl NodeHandle {
         }
     }
 
+    /// The losses of unsafe recoveries on this node. Each leaves the list after this node's catalogue has it. So a
+    /// caller that reads this list first, and then the catalogue, misses none.
+    #[must_use]
+    pub fn unrecorded_recoveries(&self) -> Vec<Note> {
+        self.shared.unrecorded_recoveries.lock().clone()
+    }
+
     pub(crate) fn note(&self, topic: Topic, text: &str) {
         self.shared.outbox.push(Note::new(self.append_time(), topic, text));
     }
@@ -205,6 +212,7 @@ impl NodeHandle {
             return;
         }
 
+        self.shared.unrecorded_recoveries.lock().clone_from(&notes);
         for note in &notes {
             self.shared.outbox.push(note.clone());
         }
@@ -218,6 +226,7 @@ impl NodeHandle {
             }
         }
 
+        self.shared.unrecorded_recoveries.lock().clear();
         if let Ok(Err(error)) = self.with_files(|engine, _| unreported::remove(engine)).await {
             tracing::warn!(%error, "cannot remove the file of the recorded losses; the next start tries again");
         }

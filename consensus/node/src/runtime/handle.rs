@@ -35,6 +35,7 @@ use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::seeded;
 use tidelog_state::cluster::NodeState;
+use tidelog_state::cluster::events::Note;
 use tidelog_state::machine::{Catalogue, LogReaders};
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::{oneshot, watch};
@@ -89,6 +90,8 @@ pub(super) struct HandleState {
     pub(super) keys: KeyStore,
     pub(super) watchdog: Arc<Watchdog>,
     pub(super) outbox: Outbox,
+    /// See [`NodeHandle::unrecorded_recoveries`].
+    pub(super) unrecorded_recoveries: Mutex<Vec<Note>>,
     pub(super) snapshots: Arc<SnapshotManager>,
     /// See [`NodeHandle::scan_turn`].
     pub(super) scan_turn: Arc<tokio::sync::Mutex<()>>,

@@ -190,6 +190,7 @@ pub(crate) fn start(config: &NodeConfig, watchdog: Arc<Watchdog>) -> Result<Node
         keys,
         watchdog,
         outbox: Outbox::default(),
+        unrecorded_recoveries: Mutex::default(),
         snapshots,
         scan_turn: Arc::clone(&replicas.scan_turn),
         clock: Arc::clone(&config.clock),

@@ -10,6 +10,7 @@ use tidelog_messages::protocol::{
 };
 use tidelog_node::runtime::{OtherDirectory, TimeDoubt};
 use tidelog_state::channels::{AUTO_COPIES, Channel};
+use tidelog_state::cluster::events::Note;
 use tidelog_state::cluster::{GroupPlacement, LOST_STATE, NodeState, Replication, WantedRole, odd};
 use tidelog_state::command::items;
 use tidelog_state::machine::Catalogue;
@@ -47,6 +48,8 @@ pub(super) struct Survey<'a> {
     pub(super) concerns: BalanceConcerns,
     /// The members that run with another data directory than the catalogue lists.
     pub(super) directories: BTreeMap<NodeId, OtherDirectory>,
+    /// The losses of unsafe recoveries on the collecting node. The catalogue may not have them yet.
+    pub(super) recoveries: Vec<Note>,
 }
 
 impl<'a> Survey<'a> {
@@ -78,6 +81,7 @@ impl<'a> Survey<'a> {
             promised: promised_voters(catalogue),
             concerns: BalanceConcerns::default(),
             directories,
+            recoveries: Vec::new(),
         };
 
         let members = catalogue.members().filter(|(_, member)| member.state != NodeState::Removed);

@@ -12,8 +12,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_messages::protocol::{
-    DamagedLog, DamagedRange, Finding, FindingKind, GroupHealth, GroupState, Level, NodeReport,
+    AffectedPartitions, DamagedLog, DamagedRange, Finding, FindingKind, GroupHealth, GroupState, Level,
+    NodeReport,
 };
+use tidelog_state::cluster::events::{Note, Topic};
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
 use super::draft::{LISTED_MAX, counted, finding, last_argument, named, person, run, wait};
@@ -71,11 +73,8 @@ pub(super) fn find(survey: &Survey<'_>) -> (Vec<Finding>, Vec<NewLoss>) {
     found.extend(repairs(survey, &repairable));
     found.extend(survey.reports.values().filter_map(|report| refused_reads(survey, report)));
     losses.retain(|new| !survey.catalogue.knows_loss(&new.key));
-    found.extend(losses.iter().map(|loss| {
-        let next = wait("the meta group has recorded the loss. Then you can acknowledge it");
-        let draft = finding(FindingKind::RecordsLost, Level::DataLost, loss.text.clone(), LOST, next);
-        Finding { affected: survey.affected(&loss.logs), ..draft }
-    }));
+    found.extend(losses.iter().map(|loss| unrecorded(&loss.text, survey.affected(&loss.logs))));
+    found.extend(survey.recoveries.iter().filter_map(|note| unrecorded_recovery(survey, note)));
     found.extend(survey.catalogue.losses().filter(|loss| !loss.acknowledged).map(|loss| {
         let effect = "Removes this loss from the verdict, and brings no record back. Tell the owners of the data first.";
         let next = run(format!("tidelog health --acknowledge {}", loss.number), effect);
@@ -88,6 +87,18 @@ pub(super) fn find(survey: &Survey<'_>) -> (Vec<Finding>, Vec<NewLoss>) {
         }
     }));
     (found, losses)
+}
+
+/// A loss that nobody can acknowledge yet, because the catalogue lacks it.
+fn unrecorded(text: &str, affected: AffectedPartitions) -> Finding {
+    let next = wait("the meta group has recorded the loss. Then you can acknowledge it");
+    Finding { affected, ..finding(FindingKind::RecordsLost, Level::DataLost, text.to_owned(), LOST, next) }
+}
+
+/// A recovered node serves as soon as it leads, which can be seconds before the meta group records its loss.
+fn unrecorded_recovery(survey: &Survey<'_>, note: &Note) -> Option<Finding> {
+    let Topic::Loss { key, affected } = &note.topic else { return None };
+    (!survey.catalogue.knows_loss(key)).then(|| unrecorded(&note.text, affected.clone()))
 }
 
 /// The fewest nodes that serve an intact copy of a damaged log. `None` without damage.
