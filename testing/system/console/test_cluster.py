@@ -94,8 +94,7 @@ def test_channels(cluster, page):
     page.shows("Readers: ")
     page.inspect("delete-channel")
     page.press("Delete the channel", "The channel is deleted.")
-    # The list has a channel until each answering node has applied its deletion.
-    until("the end of the channel", lambda: "invoices" not in cluster.run("channel", "list"), SHOWN_MS / 1_000)
+    assert "invoices" not in cluster.run("channel", "list")
 
     page.link("orders")
     page.locator("#partitions").get_by_text("equal", exact=True).nth(2).wait_for()
