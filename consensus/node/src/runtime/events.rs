@@ -91,8 +91,8 @@ impl NodeHandle {
         }
     }
 
-    /// The losses of unsafe recoveries on this node. Each leaves the list after this node's catalogue has it. So a
-    /// caller that reads this list first, and then the catalogue, misses none.
+    /// The losses of unsafe recoveries on this node. The list is empty until the node has read the file `losses`.
+    /// A loss leaves the list after this node's catalogue has it, so read this list before the catalogue.
     #[must_use]
     pub fn unrecorded_recoveries(&self) -> Vec<Note> {
         self.shared.unrecorded_recoveries.lock().clone()
