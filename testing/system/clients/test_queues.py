@@ -437,4 +437,6 @@ def check_history(history):
 
 def test_java_share_admin(cluster):
     """The program has the checks."""
-    processes.run(*install.java("ApacheShareAdmin"), cluster.start().settle().servers)
+    servers = cluster.start().settle().servers
+    describe_command = cluster.line("--json", "group", "describe", "workers")
+    processes.run(*install.java("ApacheShareAdmin"), servers, *describe_command)
