@@ -128,8 +128,9 @@ public final class ApacheShareAdmin {
     }
 
     /**
-     * Waits for both conditions of E2434. The consumer of kafka-clients 4.4.0 can fetch more records after its commit.
-     * A node answers the close before it has stored their release, so an empty group can still have locks.
+     * Waits until the group has no members and no locks, as E2434 advises. The consumer of kafka-clients 4.4.0 can
+     * fetch more records after its commit. A node answers the close before it has stored their release, so an empty
+     * group can still have locks.
      */
     private void awaitUnused() throws Exception {
         ApacheAdmin.until("an empty group", () -> describe().groupState() == GroupState.EMPTY);
@@ -140,7 +141,8 @@ public final class ApacheShareAdmin {
     private boolean hasNoLocks() throws Exception {
         Process process = new ProcessBuilder(describeCommand).redirectError(ProcessBuilder.Redirect.INHERIT).start();
         var group = new ObjectMapper().readTree(process.getInputStream());
-        return process.waitFor() == 0 && group.required("locked").asLong() == 0;
+        var locked = group.path("locked");
+        return process.waitFor() == 0 && locked.isIntegralNumber() && locked.asLong() == 0;
     }
 
     private KafkaShareConsumer<String, String> consumer() {

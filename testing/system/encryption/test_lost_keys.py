@@ -64,7 +64,7 @@ def test_a_node_without_an_archive_refers_to_one_that_has_it(site):
     for file in (site.node(node) / "config.toml" for node in (0, 1)):
         file.write_text(re.sub(r"(?m)^url = .*\n", "", file.read_text()))
     site.up()
-    # After a start, the status is E1935 until each node has checked its key files.
+    # After a start, the status is unfinished (E1935) until each node has checked its key files.
     until("the check of the key files", lambda: site.succeeds("keys", "status"))
     for _ in range(5):
         assert site.key(old)["backups"] == ["first"]
