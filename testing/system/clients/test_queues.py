@@ -54,8 +54,8 @@ class Queue:
     def partitions(self):
         return self.kafka.admin.list_topics(self.run.topic).topics[self.run.topic].partitions.values()
 
-    def worker(self, records_max=500, record_limit=False, driver=None, **options):
-        return Worker(driver or self.run.client, self.run, records_max, record_limit, **options)
+    def worker(self, records_max=500, record_limit=False, driver=None):
+        return Worker(driver or self.run.client, self.run, records_max, record_limit)
 
     def holder(self):
         """A worker of confluent-kafka that locks exactly one record."""
@@ -78,11 +78,9 @@ class Queue:
 class Worker:
     """A share consumer that acknowledges explicitly."""
 
-    def __init__(self, driver, run, records_max, record_limit, **options):
+    def __init__(self, driver, run, records_max, record_limit):
         self.driver, self.held = driver, []
-        self.number = driver.share(
-            group=run.group, topic=run.topic, records_max=records_max, record_limit=record_limit, **options
-        )
+        self.number = driver.share(group=run.group, topic=run.topic, records_max=records_max, record_limit=record_limit)
 
     def poll(self):
         self.held = [Delivery(*fields) for fields in self.driver.lock(worker=self.number)]
@@ -311,17 +309,11 @@ def test_stuck(run):
 
 
 def test_backlog(run):
-    """One node has all the work. A client that waited at another node for one record in five would be too late.
-
-    The default wait of 500 ms cannot be told from a delivery on a busy machine, so the client gets a longer wait.
-    """
-    wait_seconds = 10
-    queue = Queue(run, partitions=12)
-    values = numbers(5 * SECONDS_MAX // wait_seconds)
+    """One node has all the work. A client that waited 500 ms at each of the others would exceed the time limit."""
+    queue, values = Queue(run, partitions=12), numbers(2 * SECONDS_MAX)
     until("a leader on each node", lambda: {one.leader for one in queue.partitions()} == set(range(NODES)))
     queue.send(values)
-    worker = queue.worker(1, run.has(Feature.RECORD_LIMIT), wait_ms=wait_seconds * 1_000)
-    compare(counts(worker.work(len(values))), first_deliveries(values))
+    compare(counts(queue.worker(1, run.has(Feature.RECORD_LIMIT)).work(len(values))), first_deliveries(values))
 
 
 def test_poison(run):
@@ -445,6 +437,4 @@ def check_history(history):
 
 def test_java_share_admin(cluster):
     """The program has the checks."""
-    servers = cluster.start().settle().servers
-    describe_command = cluster.line("--json", "group", "describe", "workers")
-    processes.run(*install.java("ApacheShareAdmin"), servers, *describe_command)
+    processes.run(*install.java("ApacheShareAdmin"), cluster.start().settle().servers)

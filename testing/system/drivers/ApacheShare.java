@@ -21,8 +21,6 @@ public final class ApacheShare {
     private static final ObjectMapper JSON = new ObjectMapper();
     /** How long {@code lock} waits for the first record. */
     private static final Duration POLL = Duration.ofMillis(300);
-    /** The client's default for the longest wait of a fetch at a node. */
-    private static final int WAIT_MS = 500;
     private static final List<ApacheShare> WORKERS = new ArrayList<>();
 
     private final KafkaShareConsumer<String, String> consumer;
@@ -35,7 +33,6 @@ public final class ApacheShare {
                 "group.id", request.get("group").asText(),
                 "share.acknowledgement.mode", "explicit",
                 "share.acquire.mode", request.get("record_limit").asBoolean() ? "record_limit" : "batch_optimized",
-                "fetch.max.wait.ms", request.path("wait_ms").asInt(WAIT_MS),
                 "max.poll.records", request.get("records_max").asInt());
         consumer = new KafkaShareConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
         consumer.subscribe(List.of(request.get("topic").asText()));

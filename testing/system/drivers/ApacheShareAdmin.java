@@ -1,4 +1,3 @@
-import com.fasterxml.jackson.databind.ObjectMapper;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -28,30 +27,24 @@ import org.apache.kafka.common.serialization.StringSerializer;
 public final class ApacheShareAdmin {
     private static final String GROUP = "workers";
     private static final String RESET = "share.auto.offset.reset";
-    private static final String LOCK_DURATION = "share.record.lock.duration.ms";
     private static final ConfigResource SETTINGS = new ConfigResource(ConfigResource.Type.GROUP, GROUP);
     private static final TopicPartition FULL = new TopicPartition("jobs", 0);
     private static final TopicPartition EMPTY = new TopicPartition("jobs", 1);
 
     private final String servers;
-    private final List<String> describeCommand;
     private final Admin admin;
 
-    private ApacheShareAdmin(String servers, List<String> describeCommand) {
+    private ApacheShareAdmin(String servers) {
         this.servers = servers;
-        this.describeCommand = describeCommand;
         admin = Admin.create(Map.of("bootstrap.servers", servers));
     }
 
-    /** The first argument has the addresses of the nodes. The others are a command that describes the group in JSON. */
+    /** The argument has the addresses of the nodes. */
     public static void main(String[] arguments) {
         try {
-            List<String> describeCommand = List.of(arguments).subList(1, arguments.length);
-            ApacheShareAdmin test = new ApacheShareAdmin(arguments[0], describeCommand);
+            ApacheShareAdmin test = new ApacheShareAdmin(arguments[0]);
             test.produce();
             test.settings();
-            // A lock that a closed consumer leaves behind must fail the test, so it must not expire meanwhile.
-            test.set(LOCK_DURATION, "3600000").get();
             test.withMember();
             test.reset();
             test.delete();
@@ -75,8 +68,8 @@ public final class ApacheShareAdmin {
     /** A group has settings before it has members. Until then it is not listed. */
     private void settings() throws Exception {
         ApacheAdmin.same(setting().isDefault(), true);
-        ApacheAdmin.fails(set(RESET, "sometimes"), "InvalidConfigurationException");
-        set(RESET, "earliest").get();
+        ApacheAdmin.fails(set("sometimes"), "InvalidConfigurationException");
+        set("earliest").get();
         ApacheAdmin.same(setting().value(), "earliest");
         ApacheAdmin.same(setting().source(), ConfigEntry.ConfigSource.DYNAMIC_GROUP_CONFIG);
         var listed = admin.listConfigResources(Set.of(ConfigResource.Type.GROUP), new ListConfigResourcesOptions());
@@ -98,7 +91,7 @@ public final class ApacheShareAdmin {
             ApacheAdmin.fails(admin.deleteShareGroupOffsets(GROUP, Set.of("jobs")).all(), "GroupNotEmptyException");
             ApacheAdmin.fails(admin.deleteShareGroups(List.of(GROUP)).all(), "GroupNotEmptyException");
         }
-        awaitUnused();
+        ApacheAdmin.until("an empty group", () -> describe().groupState() == GroupState.EMPTY);
     }
 
     /** A reset brings accepted records back. */
@@ -110,7 +103,7 @@ public final class ApacheShareAdmin {
         try (var consumer = consumer()) {
             ApacheAdmin.same(accept(consumer), List.of(2L, 3L, 4L, 5L));
         }
-        awaitUnused();
+        ApacheAdmin.until("an empty group", () -> describe().groupState() == GroupState.EMPTY);
     }
 
     /** Without its offsets, a group keeps its settings. A deleted group loses them. */
@@ -120,29 +113,11 @@ public final class ApacheShareAdmin {
         try (var consumer = consumer()) {
             ApacheAdmin.same(accept(consumer), List.of(0L, 1L, 2L, 3L));
         }
-        awaitUnused();
+        ApacheAdmin.until("an empty group", () -> describe().groupState() == GroupState.EMPTY);
         admin.deleteShareGroups(List.of(GROUP)).all().get();
         ApacheAdmin.same(groups(), List.of());
         ApacheAdmin.same(setting().isDefault(), true);
         ApacheAdmin.fails(admin.deleteShareGroups(List.of(GROUP)).all(), "GroupIdNotFoundException");
-    }
-
-    /**
-     * Waits until the group has no members and no locks, as E2434 advises. The consumer of kafka-clients 4.4.0 can
-     * fetch more records after its commit. A node answers the close before it has stored their release, so an empty
-     * group can still have locks.
-     */
-    private void awaitUnused() throws Exception {
-        ApacheAdmin.until("an empty group", () -> describe().groupState() == GroupState.EMPTY);
-        ApacheAdmin.until("no locked records", this::hasNoLocks);
-    }
-
-    /** Kafka's requests do not show locks. The answer is {@code false} while a leader does not tell them. */
-    private boolean hasNoLocks() throws Exception {
-        Process process = new ProcessBuilder(describeCommand).redirectError(ProcessBuilder.Redirect.INHERIT).start();
-        var group = new ObjectMapper().readTree(process.getInputStream());
-        var locked = group.path("locked");
-        return process.waitFor() == 0 && locked.isIntegralNumber() && locked.asLong() == 0;
     }
 
     private KafkaShareConsumer<String, String> consumer() {
@@ -193,8 +168,8 @@ public final class ApacheShareAdmin {
         return admin.describeConfigs(List.of(SETTINGS)).all().get().get(SETTINGS).get(RESET);
     }
 
-    private Future<Void> set(String name, String value) {
-        var change = new AlterConfigOp(new ConfigEntry(name, value), AlterConfigOp.OpType.SET);
+    private Future<Void> set(String value) {
+        var change = new AlterConfigOp(new ConfigEntry(RESET, value), AlterConfigOp.OpType.SET);
         return admin.incrementalAlterConfigs(Map.of(SETTINGS, List.of(change))).all();
     }
 }

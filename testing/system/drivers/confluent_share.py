@@ -12,11 +12,9 @@ class Client:
         # The records of each worker's last `lock`.
         self.held = {}
 
-    def share(self, group, topic, records_max, record_limit, wait_ms=None):
+    def share(self, group, topic, records_max, record_limit):
         assert not record_limit, "librdkafka has no record limit"
         settings = {"group.id": group, "share.acknowledgement.mode": "explicit", "max.poll.records": records_max}
-        if wait_ms is not None:
-            settings["fetch.wait.max.ms"] = wait_ms
         self.consumers.append(ShareConsumer({"bootstrap.servers": sys.argv[1], **settings}))
         self.consumers[-1].subscribe([topic])
         return len(self.consumers) - 1

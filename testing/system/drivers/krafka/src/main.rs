@@ -11,8 +11,6 @@ use serde_json::{Map, Value, json};
 
 /// How long `lock` waits for the first record.
 const POLL: Duration = Duration::from_millis(300);
-/// The client's default for the longest wait of a fetch at a node.
-const WAIT_MS: u64 = 500;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -64,7 +62,6 @@ impl Worker {
             .acknowledgement_mode(AcknowledgementMode::Explicit)
             .acquire_mode(if has_limit { AcquireMode::RecordLimit } else { AcquireMode::BatchOptimized })
             .max_poll_records(i32::try_from(request["records_max"].as_i64().ok_or("no records_max")?)?)
-            .fetch_max_wait(Duration::from_millis(request["wait_ms"].as_u64().unwrap_or(WAIT_MS)))
             .build()
             .await?;
         consumer.subscribe([text("topic")?]).await?;
