@@ -37,7 +37,7 @@ pub(super) enum Job {
     /// has.
     Relink(BTreeMap<LogId, (LogId, Range<Offset>)>, AnswerSender<()>),
     /// Ends the locks of a session.
-    EndSession(Holder, SessionEnd),
+    EndSession(Holder, SessionEnd, AnswerSender<()>),
     /// Neither the log nor a letter has the records of these dead letters.
     Lost(Vec<(Offset, DeadLetter)>),
     /// Only begins a round. With `moves_on`, the queue goes to its next record that is neither delayed nor skipped.
@@ -84,15 +84,16 @@ impl Job {
     pub(super) fn fail(self, error: &BrokerError) {
         match self {
             Self::Take(_, to) => drop(to.send(Err(error.clone()))),
-            Self::Acknowledge(AcknowledgeJob { to, .. }) | Self::Relink(_, to) => {
+            Self::Acknowledge(AcknowledgeJob { to, .. })
+            | Self::Relink(_, to)
+            | Self::EndSession(_, _, to) => {
                 drop(to.send(Err(error.clone())));
             }
             Self::AcknowledgeAndTake(first, _, to) => {
                 drop((first.to.send(Err(error.clone())), to.send(Err(error.clone()))));
             }
             Self::Settle(_, to) => drop(to.send(Err(error.clone()))),
-            Self::EndSession(..)
-            | Self::Lost(_)
+            Self::Lost(_)
             | Self::Look { .. }
             | Self::Searched(..)
             | Self::ReadAhead(..)
@@ -109,6 +110,9 @@ pub(super) struct Answers {
     pub(super) taken: Vec<(Holder, Result<AcquiredRecords, BrokerError>, AnswerSender<AcquiredRecords>)>,
     pub(super) done: Vec<(Result<(), BrokerError>, AnswerSender<()>)>,
     pub(super) settled: Vec<(Result<SettleResult, BrokerError>, AnswerSender<SettleResult>)>,
+    /// Unlike `done`, these answers force no raft entry. A session ends in each queue that it has
+    /// asked, and may hold no lock there.
+    pub(super) ended_sessions: Vec<AnswerSender<()>>,
 }
 
 impl Answers {
@@ -120,6 +124,10 @@ impl Answers {
 
         for (result, to) in self.settled.drain(..) {
             drop(to.send(stored.clone().and(result)));
+        }
+
+        for to in self.ended_sessions.drain(..) {
+            drop(to.send(stored.clone()));
         }
 
         let left = self.taken.drain(..).filter_map(|(holder, acquired, to)| {

@@ -500,7 +500,10 @@ impl QueueLeader {
                 self.state.relink(&copies);
                 answers.done.push((Ok(()), to));
             }
-            Job::EndSession(holder, end) => self.state.end_session(holder, end, now),
+            Job::EndSession(holder, end, to) => {
+                self.state.end_session(holder, end, now);
+                answers.ended_sessions.push(to);
+            }
             Job::Look { moves_on: true } if self.passed_to != Some(self.state.queue.progress.next) => {
                 let probe = LockRequest {
                     holder: Holder::Worker(0),

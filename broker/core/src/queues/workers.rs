@@ -18,7 +18,8 @@ use tidelog_wire::ids::GroupId;
 use self::reservations::Member;
 use super::jobs::Job;
 use super::pending_state::SessionEnd;
-use super::{WorkQueues, WorkQueuesState};
+use super::{QueueLocation, WorkQueues, WorkQueuesState};
+use crate::effects::BoxedFuture;
 use crate::error::{BrokerError, not_ready};
 
 /// A holder of locks. If it is a session, dropping it ends them.
@@ -61,8 +62,18 @@ impl Worker {
     }
 
     /// Ends the locks of a session that its client has closed. That is no failure of their records.
-    pub fn close(&self) {
-        self.end_as(SessionEnd::Closed);
+    ///
+    /// The release is queued **before this function returns**. The future completes once each
+    /// queue has stored it, or has failed to. Answer the client only then, because a share group
+    /// with locks cannot be reset or deleted. After a failure, the locks end with the next leader
+    /// of their queue, or expire.
+    pub fn close(&self) -> BoxedFuture<()> {
+        let releases = self.end_as(SessionEnd::Closed);
+        Box::pin(async move {
+            for release in releases {
+                drop(release.await);
+            }
+        })
     }
 
     /// Ends the locks of a session. That is a failure of their records, unless the node has ended the connection.
@@ -71,15 +82,19 @@ impl Worker {
         self.end_as(if is_cut_off { SessionEnd::CutOff } else { SessionEnd::Lost });
     }
 
-    fn end_as(&self, end: SessionEnd) {
-        let Some(Session { shared, member }) = &self.session else { return };
+    /// Tells each queue in which the session may hold locks. Returns their answers.
+    fn end_as(&self, end: SessionEnd) -> Vec<BoxedFuture<Result<(), BrokerError>>> {
+        let Some(Session { shared, member }) = &self.session else { return Vec::new() };
         let queues = shared.own();
+        let mut answers = Vec::new();
         for (key, group) in member.forget(self.holder).into_iter().filter(|_| !queues.context.is_stopping()) {
             // A queue with locks has a task, unless this node has just become its leader again.
             if queues.shared.table.running.lock().contains_key(&key) {
-                queues.send_job(key, group, Job::EndSession(self.holder, end));
+                let job = |to| Job::EndSession(self.holder, end, to);
+                answers.push(queues.ask(QueueLocation { key, group }, job));
             }
         }
+        answers
     }
 }
 

@@ -436,11 +436,38 @@ async fn a_closed_session_counts_no_failure_and_a_lost_one_leaves_batches() {
         let session = jobs.broker.queues().session(NAME, "a").unwrap();
         assert_eq!(jobs.take(&session, 500).await.len(), expected);
         if closes {
-            session.close();
+            session.close().await;
         }
         drop(session);
         jobs.until(|info| info.locked == 0).await;
     }
+}
+
+/// Regression: a close was answered before its release was stored. A deletion of the share group
+/// right after it could get `NON_EMPTY_GROUP`, which the admin client of Apache Kafka 4.4.0 does
+/// not retry.
+#[tokio::test]
+async fn a_close_completes_once_its_release_is_stored() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(3).await;
+    let session = jobs.broker.queues().session(NAME, "a").unwrap();
+    assert_eq!(jobs.take(&session, 3).await.len(), 3);
+
+    session.close().await;
+    assert_eq!(jobs.stored().counts().locked, 0);
+}
+
+#[tokio::test]
+async fn the_close_of_a_session_without_locks_writes_no_entry() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(1).await;
+    let session = jobs.broker.queues().session(NAME, "a").unwrap();
+    jobs.take(&session, 1).await;
+    jobs.acknowledge(&session, 0, 0, Accept).await.unwrap();
+
+    let before = jobs.stored().revision;
+    session.close().await;
+    assert_eq!(jobs.stored().revision, before);
 }
 
 #[tokio::test]

@@ -152,6 +152,27 @@ async fn the_records_of_a_closed_session_come_again_as_one_batch_and_have_not_fa
     }
 }
 
+/// Regression: a node answered a close before it had stored the release. So the next request
+/// could still meet the locks.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_records_of_a_session_are_free_once_its_close_is_answered() {
+    let scene = Scene::start().await;
+    let mut member = scene.member("a").await;
+    assert_eq!(lock(&mut member, OPEN, 10).await.len(), 10);
+
+    for round in 0..20 {
+        let closed = if round % 2 == 0 {
+            member.acknowledge(CLOSE, &[]).await
+        } else {
+            member.fetch(CLOSE, 0, 0, &[]).await.error_code
+        };
+        assert_eq!(closed, ErrorCode::NONE);
+
+        let without_waiting = member.fetch(OPEN, 10, 0, &[]).await;
+        assert_eq!(locked(&without_waiting).len(), 10, "round {round}");
+    }
+}
+
 /// Regression: a group left the list with its last offsets, so Kafka's tool refused to delete it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_group_without_offsets_is_listed_and_described_until_it_is_deleted() {

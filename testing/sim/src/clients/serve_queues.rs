@@ -66,7 +66,8 @@ pub(super) async fn execute(
             queues.acknowledge(group, &worker, *log, ranges_of(kinds), report.clone()).await?;
         }
         QueueRequest::EndSession => drop(session.current().take()),
-        QueueRequest::CloseSession => session.current().take().iter().for_each(|worker| worker.close()),
+        // Without the wait, the oracle knows at once that the session can no longer fail a record.
+        QueueRequest::CloseSession => drop(session.current().take().map(|worker| worker.close())),
         QueueRequest::DeadLetters { log, from } => {
             return queues
                 .dead_letters(group, *log, *from, LISTED_MAX, true)

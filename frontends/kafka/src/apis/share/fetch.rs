@@ -125,7 +125,7 @@ async fn fetch(
 
     end(broker, acknowledging, &mut partitions).await;
     if epoch == CLOSE {
-        session.worker.close();
+        session.worker.close().await;
     }
     Ok((lock, partitions))
 }
@@ -149,7 +149,7 @@ pub(super) async fn acknowledge(
 
     end(broker, acknowledging, &mut partitions).await;
     if epoch == CLOSE {
-        session.worker.close();
+        session.worker.close().await;
     }
 
     let node_endpoints = endpoints(client, partitions.values().map(|found| &found.current_leader));
