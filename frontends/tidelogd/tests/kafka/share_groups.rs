@@ -152,24 +152,43 @@ async fn the_records_of_a_closed_session_come_again_as_one_batch_and_have_not_fa
     }
 }
 
-/// Regression: a node answered a close before it had stored the release. So the next request
-/// could still meet the locks.
+/// Regression: a node answered a close before it had stored the release. A reset right after it got
+/// `NON_EMPTY_GROUP`.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_records_of_a_session_are_free_once_its_close_is_answered() {
+async fn a_share_group_can_be_reset_once_the_close_of_its_last_session_is_answered() {
     let scene = Scene::start().await;
-    let mut member = scene.member("a").await;
-    assert_eq!(lock(&mut member, OPEN, 10).await.len(), 10);
+    // The release of many locks takes longer than the next request.
+    assert_eq!(scene.produce(numbered(10..2000)).await.error_code, ErrorCode::NONE);
+    let mut member = scene.member("first").await;
+    let leave = ShareGroupHeartbeatRequest {
+        group_id: GROUP.to_owned(),
+        member_id: member.id.to_owned(),
+        member_epoch: -1,
+        ..Default::default()
+    };
+    assert_eq!(ask!(member.client, 1, ShareGroupHeartbeat, leave).error_code, ErrorCode::NONE);
 
-    for round in 0..20 {
-        let closed = if round % 2 == 0 {
-            member.acknowledge(CLOSE, &[]).await
-        } else {
+    let partitions = vec![AlterShareOffsetsPartition { partition_index: 0, start_offset: 0 }];
+    let topics = vec![AlterShareOffsetsTopic { topic_name: TOPIC.to_owned(), partitions }];
+    let reset = AlterShareGroupOffsetsRequest { group_id: GROUP.to_owned(), topics };
+    eventually_async("the coordinator knows that the group has no members", async || {
+        let code = ask!(member.client, 0, AlterShareGroupOffsets, reset.clone()).error_code;
+        (code == ErrorCode::NONE).then_some(())
+    })
+    .await;
+
+    for closes_with_fetch in [false, true].repeat(15) {
+        assert!(!lock(&mut member, OPEN, 2000).await.is_empty());
+        let closed = if closes_with_fetch {
             member.fetch(CLOSE, 0, 0, &[]).await.error_code
+        } else {
+            member.acknowledge(CLOSE, &[]).await
         };
         assert_eq!(closed, ErrorCode::NONE);
 
-        let without_waiting = member.fetch(OPEN, 10, 0, &[]).await;
-        assert_eq!(locked(&without_waiting).len(), 10, "round {round}");
+        let answer = ask!(member.client, 0, AlterShareGroupOffsets, reset.clone());
+        assert_eq!(answer.error_code, ErrorCode::NONE, "closed with a fetch: {closes_with_fetch}");
+        assert_eq!(answer.responses[0].partitions[0].error_code, ErrorCode::NONE);
     }
 }
 
