@@ -157,7 +157,7 @@ async fn the_records_of_a_closed_session_come_again_as_one_batch_and_have_not_fa
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_group_can_be_reset_once_the_close_of_its_last_session_is_answered() {
     let scene = Scene::start().await;
-    // The release of many locks takes longer than the next request.
+    // The release of many locks can take longer than the next request.
     assert_eq!(scene.produce(numbered(10..2000)).await.error_code, ErrorCode::NONE);
     let mut member = scene.member("first").await;
     let leave = ShareGroupHeartbeatRequest {
